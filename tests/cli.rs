@@ -1,6 +1,6 @@
-//! The binary: exit codes, `serve --check`, and the client commands against a server of its own.
-//! FALCONER_TEST_SERVER=HOST:PORT runs them against another one, an Apache ZooKeeper with TTL nodes on for example: both
-//! must answer alike.
+//! Tests of the binary: exit codes, `serve --check`, and the client commands against a server that the test starts.
+//! `FALCONER_TEST_SERVER=HOST:PORT` runs the client commands against another server, such as ZooKeeper with TTL nodes enabled.
+//! The output must be the same.
 
 mod process;
 
@@ -8,7 +8,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// A server to talk to, and what keeps it running.
+/// A server address, and the process and data directory if the test started the server.
 struct Server {
     address: String,
     _running: Option<(process::Server, TempDir)>,
@@ -24,7 +24,7 @@ impl Server {
         Server { address: server.address.clone(), _running: Some((server, dir)) }
     }
 
-    /// Exit code, standard output, standard error.
+    /// Runs a command against this server and returns its exit code, standard output and standard error.
     fn run(&self, line: &str) -> (i32, String, String) {
         self.run_with(line, &[])
     }
@@ -72,7 +72,7 @@ fn the_first_minute() {
     server.prints("ls /app", "box\nq0000000000\nq0000000001\nttl\n");
     server.prints("ls -R /app", "/app\n/app/box\n/app/box/in\n/app/q0000000000\n/app/q0000000001\n/app/ttl\n");
     server.prints("ls /app/box /app/ttl", "/app/box:\nin\n/app/ttl:\n");
-    // One that is missing does not keep the others from being shown.
+    // A missing path does not stop the other paths from being listed.
     let missing = |path: &str| format!("falconer: Node does not exist: {path}\n");
     assert_eq!(server.run("ls /no /app/box"), (1, "/app/box:\nin\n".into(), missing("/no")));
     assert_eq!(server.run("get /no /app/q0000000000 /nor"), (1, "x".into(), missing("/no") + &missing("/nor")));
@@ -179,7 +179,7 @@ fn the_doctor_times_the_disk_and_leaves_it_as_it_was() {
         let output = Command::new(env!("CARGO_BIN_EXE_falconer")).args(command).args(more).current_dir(dir.path()).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
-    // What it thinks of this machine is the machine's business.
+    // The verdicts depend on the machine, so only their agreement with the exit code is checked.
     let (code, text) = doctor(".", &[]);
     assert!(
         text.contains("durable 4 KiB writes") && text.contains("io_uring") && code == i32::from(text.contains("BAD")),
@@ -225,7 +225,7 @@ fn a_damaged_directory_is_named_and_what_is_lost_is_shown() {
     assert!(output.status.code() == Some(3) && said.contains("log.0000") && said.contains("recover"), "{said}");
 }
 
-/// The files are those of a real ZooKeeper, see tests/interop/capture_files.py.
+/// Imports files that tests/interop/capture_files.py captured from ZooKeeper.
 #[test]
 fn an_import_says_what_the_guide_shows() {
     let guide = include_str!("../docs/operating/migrate-by-import.md");
@@ -250,7 +250,7 @@ fn an_import_says_what_the_guide_shows() {
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "version 2");
 }
 
-/// ZooKeeper's files, see tests/interop/capture_files.py, and those that we make of them.
+/// Inspects the captured ZooKeeper files and the Falconer files that result from importing them.
 #[test]
 fn data_files_are_told_apart_and_shown() {
     let run = |arguments: &[&str]| {

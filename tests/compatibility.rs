@@ -1,5 +1,4 @@
-//! docs/reference/compatibility.md promises a row for every trap and a test for every row: here both promises are kept.
-//! Refuses to judge whether a test shows what its row says.
+//! Checks that docs/reference/compatibility.md has a row for every trap number, and that every row names a test that exists.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +11,7 @@ fn text(file: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// The short names that the page explains, with the files they stand for.
+/// Returns the page's abbreviations for test files, mapped to the contents of those files.
 fn files(page: &str) -> BTreeMap<&'static str, String> {
     let names = ["traps", "sessions", "stories", "data", "errors", "session", "watches", "words", "real"];
     let listed = ["traps.rs", "session_traps.rs", "pipeline/tests.rs", "test_wire_data.py", "test_fourletter.py", "test_traps.py"];
@@ -28,7 +27,7 @@ fn files(page: &str) -> BTreeMap<&'static str, String> {
     names.into_iter().map(|name| (name, text(&file(name)))).collect()
 }
 
-/// What is missing from the last column of a row: `name in file`, or `short name` before one or more names.
+/// Returns the tests in a row's last column that do not exist. An entry is `name in file`, or a file abbreviation followed by names.
 fn missing(column: &str, files: &BTreeMap<&str, String>) -> Vec<String> {
     let mut missing = Vec::new();
     let mut short = "";
@@ -75,7 +74,7 @@ fn a_test_that_does_not_exist_is_noticed() {
     assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/core/acl/mod.rs"]);
 }
 
-/// Comments in the code point to traps by number.
+/// Every trap number that a source comment cites has a row.
 #[test]
 fn numbers_in_the_code_have_a_row() {
     fn visit(dir: &Path, found: &mut Vec<String>) {

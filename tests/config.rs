@@ -564,7 +564,7 @@ fn the_table_in_the_docs_is_this_one() {
     }
 }
 
-/// The table of limits names every setting of a limit and every figure that counts how often one was met.
+/// The limits reference lists every limit setting and every metric that counts how often a limit was reached.
 #[test]
 fn every_limit_is_in_the_table_of_limits() {
     let table = include_str!("../docs/reference/limits.md");

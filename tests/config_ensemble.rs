@@ -1,11 +1,11 @@
-//! Ensembles as their files describe them: zoo.cfg with or without a dynamic file, TOML, and every mistake in them.
+//! Tests of ensemble configuration: zoo.cfg with and without a dynamic file, TOML, warnings and error messages.
 
 use falconer::config::{ConfigError, ConfigSources, EnsembleConfig, LoadedConfig, SettingFlag, load};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use tempfile::TempDir;
 
-/// A directory with a `myid`, from which files are loaded.
+/// A temporary directory for `myid` and the configuration files.
 struct Place(TempDir);
 
 impl Place {
@@ -21,7 +21,7 @@ impl Place {
         path
     }
 
-    /// A file with a secret, readable as `mode` says.
+    /// Writes a peer secret file with the permissions `mode` and returns its path.
     fn secret(&self, text: &str, mode: u32) -> String {
         let path = self.write("peer.secret", text);
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
@@ -40,7 +40,7 @@ impl Place {
         self.load(self.write("f.toml", &format!("data.dir = {:?}\n{text}", self.0.path())))
     }
 
-    /// The error without the names of directories.
+    /// Returns the one-line error without the temporary directory.
     fn line(&self, error: ConfigError) -> String {
         let line = error.to_string();
         assert!(!line.contains('\n'), "one line: {line:?}");
@@ -91,7 +91,7 @@ fn roles_client_ports_and_several_addresses() {
     for said in ["ignoring peerType: it contradicts the role of server 3", "2 voters: "] {
         assert!(loaded.warnings.iter().any(|w| w.contains(said)), "{said}: {:?}", loaded.warnings);
     }
-    // A flag wins over the list, another line of the file contradicts it.
+    // A flag overrides the client port in the `server.N` line, but a conflicting `clientPort` is an error.
     let flags = vec![SettingFlag { name: "--client-port", key: "client.port", value: "7".into() }];
     let file = Some(place.0.path().join("zoo.cfg"));
     let config = load(&ConfigSources { file, flags, ..ConfigSources::default() }).unwrap().config;
@@ -107,7 +107,7 @@ fn groups_and_weights() {
     let loaded = place.zoo(&format!("group.1=1:2\ngroup.5=3:4\ngroup.9=5:6\nweight.2=0\nweight.3=7\n{servers}")).unwrap();
     let shape: Vec<_> = ensemble(&loaded).servers.iter().map(|s| (s.group, s.weight)).collect();
     assert_eq!(shape, [(1, 1), (1, 0), (5, 7), (5, 1), (9, 1), (9, 1), (0, 1)]);
-    // Weights alone are fine: everybody is in one group then.
+    // Weights without groups are valid: all servers form one group.
     let loaded = place.zoo(&format!("weight.1=3\n{servers}")).unwrap();
     assert_eq!(ensemble(&loaded).servers[0].weight, 3);
 }
@@ -211,7 +211,7 @@ fn servers_that_others_can_reach_need_a_secret() {
     assert_eq!(ensemble(&loaded).listen_places()[0].0, "0.0.0.0");
 }
 
-/// What a zoo.cfg with certificates for the quorum comes to.
+/// Covers the `ssl.quorum.*` keys of a zoo.cfg.
 #[test]
 fn certificates_of_servers() {
     let place = Place::with_id("1");
@@ -230,10 +230,10 @@ fn certificates_of_servers() {
     assert!(line.contains("needs links.trust (ssl.quorum.trustStore.location)"), "{line}");
     let line = refused(&format!("{far}sslQuorum=true\nssl.quorum.crl=true\n{}", stores("server.pem")));
     assert!(line.contains("ssl.quorum.crlFile"), "{line}");
-    // While certificates are introduced the secret has to do.
+    // `portUnification` accepts peers without certificates, so it still requires a secret.
     let line = refused(&format!("{far}portUnification=true\n{}", stores("server.pem")));
     assert!(line.contains("there is no peerSecretFile"), "{line}");
-    // Not asked for, and not looked at.
+    // Without `sslQuorum` the certificate files are not read.
     let loaded = place.zoo(&format!("{THREE}{}", stores("missing.pem"))).unwrap();
     assert!(
         loaded.config.links.tls.certificate.is_none()
@@ -249,7 +249,7 @@ fn servers_in_toml() {
                 [[ensemble.servers]]\nid = 2\nhost = \"::1\"\npeer_port = 2_889\nobserver = true\nclient_address = \"localhost\"\nclient_port = 1\n";
     let loaded = place.toml(text).unwrap();
     let config = &loaded.config;
-    // What the list leaves open about this server's clients the rest of the file says, if the list has it for all others.
+    // `[client]` supplies this server's client address, because the list has one for every other server.
     assert_eq!(
         lines(&loaded),
         ["server.2=[::1]:2889:3889:observer;localhost:1", "server.4=localhost:2888:3888|[::1]:7:8:participant;127.0.0.1:5"]

@@ -1,4 +1,4 @@
-//! kill -9 under load, again and again: every acknowledged write is found after the restart.
+//! Kills a standalone server with SIGKILL under load, repeatedly. Every acknowledged write must survive each restart.
 
 mod process;
 
@@ -11,10 +11,10 @@ use zookeeper_client as zk;
 
 const ROUNDS: u64 = 8;
 const WRITERS: usize = 8;
-/// Nodes that each round creates before the kill, at least.
+/// Minimum number of nodes that each round creates before the kill.
 const NODES_MIN: usize = 20;
 
-/// What was acknowledged: the last version of each node that a reply confirmed.
+/// The last acknowledged version of each node.
 type Acknowledged = Arc<Mutex<HashMap<String, i32>>>;
 
 async fn connect(address: &str) -> zk::Client {

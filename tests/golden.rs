@@ -1,6 +1,6 @@
-//! The wire codec against what a real ZooKeeper says (`tests/golden/*.hex`): every request a client library would send
-//! is read and reproduced to the byte, every reply and event too, and what ZooKeeper does not understand is refused
-//! with the same error. Also: no frame, however damaged, is worse than malformed, and whatever is encoded reads back.
+//! Tests the wire codec against traffic captured from ZooKeeper (`tests/golden/*.hex`). Requests, responses and events must decode and
+//! re-encode byte for byte, and requests that ZooKeeper cannot parse must fail with the same error. Corrupt frames must not cause a
+//! panic, and every encoded value must decode again.
 
 use falconer::wire::code::Code;
 use falconer::wire::jute::{JuteReader, write_buffer, write_i32, write_string};
@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::path::Path;
 
-/// ZooKeeper answers without a mechanism being configured; here, the opcode does not exist.
+/// The SASL opcode. ZooKeeper responds to it even if no mechanism is configured.
 const SASL: i32 = 102;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -26,7 +26,7 @@ enum Kind {
 }
 
 struct Line {
-    /// File, line number and the note before it, for messages.
+    /// File, line number and preceding note, for failure messages.
     place: String,
     conn: char,
     kind: Kind,
@@ -70,16 +70,16 @@ fn scenarios() -> Vec<Vec<Line>> {
     files.iter().map(|path| read_lines(path)).collect()
 }
 
-/// A request whose reply has not been read.
+/// A request whose response has not been read yet.
 struct Asked {
     op: i32,
     decoded: Result<(), RequestDecodeError>,
 }
 
-/// What a reader of both directions of one connection knows.
+/// Decoder state for both directions of one connection.
 #[derive(Default)]
 struct Conversation {
-    /// Whether the handshake asked about read-only mode; None before the handshake.
+    /// Whether the connect request had the read-only field. `None` before the handshake.
     read_only_field: Option<bool>,
     established: bool,
     asked: HashMap<i32, Asked>,
@@ -91,7 +91,7 @@ impl Conversation {
         if self.read_only_field.is_none() {
             return self.connect_request(line, frame);
         }
-        // A frame that is too short or too long to be a request: the connection ends, nothing to decode.
+        // A frame with an invalid length closes the connection, so there is nothing to decode.
         let Some((xid, op, body)) = split(frame) else { return assert_eq!(line.kind, Kind::OddRequest, "{}", line.place) };
         let request = Request::decode(op, body);
         if line.kind == Kind::Request {
@@ -153,7 +153,7 @@ fn event(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>) {
 
 fn answer(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, asked: &Asked) {
     check_error(line, header, asked);
-    // Only a client that sends writes as multiRead sees a record behind an error.
+    // An error is followed by a record only if the client sent writes in a multiRead.
     if asked.op == SASL || header.err != Code::OK && asked.op == opcode::MULTI_READ {
         return;
     }
@@ -171,7 +171,7 @@ fn answer(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, asked: 
     refused_multi(line, header, &record);
 }
 
-/// A failed multi is also what the server's own encoder makes of the codes.
+/// Checks that the server's encoder produces the same response to a failed multi from its error codes.
 fn refused_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
     let Response::Multi(results) = record else { return };
     let codes: Vec<Code> = results.iter().filter_map(|r| r.result.as_ref().err().copied()).collect();
@@ -182,10 +182,10 @@ fn refused_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
     }
 }
 
-/// Both sides agree on which requests cannot be understood.
+/// Checks that ZooKeeper and the decoder agree on which requests are malformed.
 fn check_error(line: &Line, header: &ReplyHeader, asked: &Asked) {
-    // These are numbers inside an intact record, judged when it is executed; and an id that is null, which is an
-    // invalid list here and an exception there.
+    // Watch modes and types are integers in a well-formed record, validated at execution. A null id is an invalid ACL in Falconer and
+    // an exception in ZooKeeper.
     let judged_later = matches!(asked.op, opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES)
         || line.place.contains("null id in the list");
     match asked.decoded {
@@ -218,7 +218,7 @@ fn every_captured_frame_is_understood_and_reproduced() {
     assert!(frames > 800, "only {frames} frames");
 }
 
-/// The frame, without length, that answers the request behind a note.
+/// Returns the opcode of the request that follows `note`, and its response frame without the length.
 fn reply_to<'a>(lines: &'a [Line], note: &str) -> (i32, &'a [u8]) {
     let at = lines.iter().position(|line| line.place.ends_with(&format!("({note})"))).unwrap_or_else(|| panic!("no {note}"));
     let (xid, op, _) = split(&lines[at].frame[4..]).unwrap();
@@ -227,7 +227,7 @@ fn reply_to<'a>(lines: &'a [Line], note: &str) -> (i32, &'a [u8]) {
     (op, reply)
 }
 
-/// Reproducing bytes does not show that fields have the right names; known values do.
+/// A round trip cannot detect swapped fields, so this test compares decoded fields with known values.
 #[test]
 fn fields_mean_what_they_should() {
     let all = scenarios();
@@ -251,11 +251,11 @@ fn fields_mean_what_they_should() {
     assert_eq!((guarded.aversion, guarded.version, guarded.mzxid), (2, 4, 7));
     let Response::Acl(acl, _) = record("authentication.hex", "getACL hides the hashes") else { panic!("no list") };
     let entries: Vec<_> = acl.iter().map(|entry| (entry.perms, entry.scheme, entry.id)).collect();
-    // The list as it was given; `auth` became both identities, in the order of a Java hash set.
+    // The ACL keeps its order. `auth` expanded to both identities, in the order of a Java hash set.
     assert_eq!(entries, [(1, "world", "anyone"), (31, "digest", "alice:x"), (31, "digest", "bob:x"), (31, "digest", "alice:x")]);
 }
 
-/// Decodes a request, and if that works, its own encoding too: they must agree.
+/// Decodes a request. If that succeeds, encodes it and checks that decoding the result gives the same request.
 fn survives(op: i32, body: &[u8]) {
     let Ok(request) = Request::decode(op, body) else { return };
     let mut again = Vec::new();
@@ -289,17 +289,17 @@ fn damaged_frames_are_at_worst_malformed() {
     }
 }
 
-/// A client must survive any reply, whatever it asked for.
+/// Decodes `body` as the response to every opcode, which must not panic.
 fn read_as_everything(body: &[u8]) {
     for op in [opcode::CREATE, opcode::CREATE2, opcode::GET_DATA, opcode::GET_CHILDREN2, opcode::GET_ACL, opcode::WHO_AM_I, opcode::MULTI] {
-        // The header's zxid and error stand before the record.
+        // The header's zxid and error code precede the record.
         let _ = Response::decode(op, &mut JuteReader::new(body.get(8..).unwrap_or(&[])));
     }
     let _ = WatchEvent::decode(&mut JuteReader::new(body));
     let _ = ConnectResponse::decode(body);
 }
 
-/// The values that requests and responses are made of.
+/// Generated field values for requests and responses.
 #[derive(Debug)]
 struct Values {
     path: String,
@@ -339,7 +339,7 @@ fn values() -> impl Strategy<Value = Values> {
     })
 }
 
-/// Requests that may stand in a multi.
+/// Returns the requests that a multi can contain.
 fn changes(v: &Values) -> Vec<Request<'_>> {
     let (path, data, (number, long, _)) = (Cow::Borrowed(v.path.as_str()), v.data.as_deref(), v.numbers);
     let acl = AclList::from_encoded(&v.acl).unwrap();
@@ -434,7 +434,7 @@ proptest! {
     fn responses_read_back(v in values()) {
         let all = responses(&v);
         all.iter().for_each(|(op, response)| response_reads_back(*op, response));
-        // The first six are those that a multi or multiRead can have.
+        // The first six responses can occur in a multi or multiRead.
         let inside = all.into_iter().take(6).map(|(kind, response)| OpResponse { kind, result: Ok(response) });
         let failed = OpResponse { kind: -1, result: Err(Code(v.numbers.0)) };
         response_reads_back(opcode::MULTI, &Response::Multi(inside.chain([failed]).collect()));

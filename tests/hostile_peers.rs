@@ -1,5 +1,5 @@
-//! Servers that have proved who they are and then say anything at all: a server that is spoken to goes on, whatever it is doing.
-//! The same scripts as those of the fuzz target `peer`, thrown with dice. Refuses to be content with scripts that get nowhere.
+//! Authenticated peers send arbitrary messages, and the receiving server must not crash in any role.
+//! Runs random scripts in the format of the fuzz target `peer`, and asserts that some of them reach the tree.
 
 #[path = "../fuzz/src/member.rs"]
 mod member;

@@ -1,5 +1,5 @@
-//! Three real servers that know each other by certificates, or by a secret: who shows a bad one is kept out and named in the log of
-//! the others, and both can change while the servers run. Refuses to look into packets: the unit tests of links do.
+//! Tests of peer authentication with three server processes. A peer with a bad certificate is rejected and named in the other
+//! servers' logs. Certificates and the peer secret can be rotated at run time.
 
 mod process;
 
@@ -16,7 +16,7 @@ fn section(certificate: &str, more: &str) -> String {
     format!("[links]\ncertificate = {certificate:?}\ntrust = {:?}\n{more}", file("ca.pem"))
 }
 
-/// Waits until some other server's log has this.
+/// Waits until the log of server `by` contains `what`.
 fn wait_until_said(ensemble: &mut Ensemble, by: u16, what: &str) {
     ensemble.wait_for(&format!("server {by} says {what:?}"), |ensemble| ensemble.said(by).contains(what).then_some(()));
 }
@@ -89,7 +89,7 @@ fn a_new_secret_and_new_certificates_shut_nobody_out() {
     let certificate = put("own.pem", &fs::read(file("server.pem")).unwrap());
     let settings = section(&certificate, &format!("[replication]\npeer_secret_file = {secret:?}\n"));
     let mut ensemble = Ensemble::of(&Shape { settings, ..Shape::voters(3) });
-    // All three read the same files, and look at them when they are told to.
+    // All three servers share the files and reload them on SIGHUP.
     let change = |ensemble: &mut Ensemble, round: usize| {
         for id in ensemble.ids() {
             ensemble.signal(id, "-HUP");
@@ -105,7 +105,7 @@ fn a_new_secret_and_new_certificates_shut_nobody_out() {
     fs::remove_file(Path::new(&format!("{secret}.old"))).unwrap();
     change(&mut ensemble, 2);
     ensemble.wait_until_all_count();
-    // Half a file changes nothing.
+    // A partially written file is ignored.
     put("own.pem", b"-----BEGIN CERTIFICATE-----\nMII");
     ensemble.signal(1, "-HUP");
     wait_until_said(&mut ensemble, 1, "keeping the previous ones");

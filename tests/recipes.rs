@@ -1,5 +1,5 @@
-//! The recipes in examples/ as their users run them: several processes that compete on the real server, which is killed
-//! with -9 in the middle of locks and queues.
+//! Runs the recipes in examples/ as competing processes against a real server, which is killed with SIGKILL while locks and queues
+//! are in use.
 
 mod process;
 
@@ -19,7 +19,7 @@ fn example(name: &str) -> PathBuf {
     built
 }
 
-/// A recipe that runs, and the lines it has printed so far. Killed when dropped.
+/// A running recipe process and its output so far. Dropping it kills the process.
 struct Recipe {
     child: Child,
     lines: Arc<Mutex<Vec<String>>>,
@@ -41,7 +41,7 @@ impl Recipe {
         self.lines.lock().unwrap().clone()
     }
 
-    /// What follows `word` on the lines that begin with it.
+    /// Returns the rest of each output line that starts with `word`.
     fn said(&self, word: &str) -> Vec<String> {
         self.lines().iter().filter_map(|line| line.strip_prefix(word)).map(|rest| rest.trim().to_string()).collect()
     }
@@ -66,7 +66,7 @@ impl Recipe {
         self.wait_for_output();
     }
 
-    /// Waits for its end; the exit code.
+    /// Waits for the process to exit and returns its exit code.
     fn exit_code(&mut self) -> Option<i32> {
         eventually("the recipe ends", || self.child.try_wait().expect("the child can be asked")).code()
     }
@@ -94,7 +94,7 @@ fn holds(what: &str, mut look: impl FnMut() -> bool) {
     eventually(what, || look().then_some(()));
 }
 
-/// Kills the server with -9 and starts it again on the same port and data.
+/// Kills the server with SIGKILL and restarts it with the same port and data.
 fn kill_and_restart(server: Server, dir: &Path, port: u16) -> Server {
     server.kill();
     Server::start(dir, port)
@@ -106,7 +106,7 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
     const ROUNDS: usize = 6;
     let (dir, scratch, port) = (data_dir(), data_dir(), free_port());
     let mut server = Server::start(dir.path(), port);
-    // The witness is the file system, not the server: a second holder cannot make the folder.
+    // The file system checks mutual exclusion independently of the server: a second holder would fail to create the directory.
     let (held, tokens) = (scratch.path().join("held"), scratch.path().join("tokens"));
     let script = format!("mkdir {0} && echo $LOCK_TOKEN >> {1} && sleep 0.1 && rmdir {0}", held.display(), tokens.display());
     let run = |server: &Server| Recipe::start("lock", server, &["/locks/one", "sh", "-c", &script]);
@@ -175,14 +175,14 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
         producer.wait_for_success();
     }
     holds("everything is done", || done().len() >= 3 * ITEMS);
-    std::thread::sleep(Duration::from_millis(300)); // time for an item too many to appear
+    std::thread::sleep(Duration::from_millis(300)); // time for a duplicate item to appear
     let mut put: Vec<String> = producers.iter().flat_map(|producer| producer.said("put")).collect();
     let mut done = done();
     put.sort_unstable();
     done.sort_unstable();
     assert_eq!(put, done);
     assert_eq!(put.len(), 3 * ITEMS);
-    // Each consumer meets the items of one producer in the order in which they were put.
+    // Each consumer receives a producer's items in the order in which they were enqueued.
     for consumer in &consumers {
         let mut last: BTreeMap<String, String> = BTreeMap::new();
         for item in consumer.said("done") {
@@ -255,7 +255,7 @@ fn members_come_and_go() {
     two.signal("-INT");
     two.wait_for_success();
     all_see(&[&one, &three], "members: one three");
-    // A member that starts again while its old session still lives joins when that has timed out.
+    // A member that restarts while its old session is alive joins after that session expires.
     let owner = || {
         let stat = Command::new(process::binary()).args(["stat", "/group/three", "--server", &server.address]).output().unwrap();
         String::from_utf8(stat.stdout).unwrap().lines().find(|line| line.starts_with("ephemeralOwner")).expect("a member").to_owned()
@@ -304,7 +304,7 @@ fn every_handler_sees_every_event_and_one_process_of_each_works() {
     let mut publisher = Recipe::start("events", &server, &words);
     let seen = |recipe: &Recipe| recipe.said("handling").into_iter().chain(recipe.said("again")).collect::<Vec<_>>();
     holds("work is going on", || seen(&billing).len() > 5);
-    // The process that works for mailer dies, and the server too.
+    // Kill the active mailer and the server.
     let active = eventually("one mailer works", || mailers.iter().position(|mailer| !mailer.lines().is_empty()));
     let dead = mailers.remove(active);
     dead.signal("-KILL");

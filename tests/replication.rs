@@ -1,6 +1,5 @@
-//! Three real processes on a day without surprises: what is written on one is read on all, sessions move, servers are stopped
-//! and started again, and one that was away for long gets a snapshot. With a client that we did not write.
-//! Refuses to cut, pause and kill at random.
+//! Basic replication tests with three server processes and a third-party client: writes reach every server, sessions move, servers
+//! restart, and a lagging follower installs a snapshot. Fault injection is in tests/ensemble.
 
 mod process;
 
@@ -22,7 +21,7 @@ struct Ensemble {
     _dir: tempfile::TempDir,
     configs: Vec<PathBuf>,
     ports: Vec<u16>,
-    /// None: stopped.
+    /// `None` for a stopped server.
     servers: Vec<Option<Server>>,
 }
 
@@ -76,13 +75,13 @@ impl Ensemble {
     fn ask(&self, index: usize, word: &str) -> String {
         let mut answer = String::new();
         if let Ok(mut stream) = TcpStream::connect(self.address(index)) {
-            // A server that has just been stopped says nothing.
+            // A server that has just been stopped does not respond.
             let _ = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut answer));
         }
         answer
     }
 
-    /// The server that leads.
+    /// Waits for a leader and returns its index.
     fn leader(&self) -> usize {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -111,7 +110,7 @@ async fn connect(hosts: &str) -> zk::Client {
     }
 }
 
-/// Creates a node; if the connection breaks on the way another one finds out.
+/// Creates a node, retrying with a new connection if the connection is lost.
 async fn create(hosts: &str, path: &str) {
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -122,7 +121,7 @@ async fn create(hosts: &str, path: &str) {
     }
 }
 
-/// What a server has of a node, after everything acknowledged so far.
+/// Reads a node from one server after a sync, so that the result reflects every acknowledged write.
 async fn read_on(ensemble: &Ensemble, index: usize, path: &str) -> Option<Vec<u8>> {
     let client = connect(&ensemble.address(index)).await;
     despite_connection_loss(|| client.sync("/")).await.expect("a serving server knows a leader");
@@ -156,7 +155,7 @@ async fn what_is_written_on_one_is_read_on_all() {
     let (_, _, watcher) = watching.get_and_watch_data("/a").await.unwrap();
     writer.set_data("/a", b"two", Some(0)).await.unwrap();
     assert_eq!(watcher.changed().await.event_type, zk::EventType::NodeDataChanged);
-    // A session moves with its ephemeral nodes, and ends everywhere.
+    // A session keeps its ephemeral nodes when it moves, and closing it deletes them on every server.
     let session = writer.into_session();
     let moved = connector().with_session(session).connect(&ensemble.address(other)).await.expect("sessions move");
     assert!(moved.check_stat("/a/mine").await.unwrap().is_some());
@@ -190,7 +189,7 @@ async fn a_leader_that_is_told_to_stop_hands_over() {
     assert!(!ensemble.logs().contains("panicked"), "{}", ensemble.logs());
 }
 
-/// More than the logs reach back: the follower fetches a snapshot while the others go on, and is a member like before.
+/// A follower that lags beyond the retained log fetches a snapshot, and can then form a quorum again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_far_behind_gets_a_snapshot() {
     let mut ensemble = Ensemble::start("snapshot_log_kb = 8192");

@@ -1,5 +1,5 @@
-//! A secured ensemble as the README has it: certificates, three servers with TLS on every port, and commands that reach them. Refuses to
-//! look at what other tests of TLS show.
+//! Tests of security features with the real binary: an ensemble with TLS on every port, `falconer tls check`, trust store reloads and
+//! the audit log.
 
 mod process;
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Exit code and everything that was said.
+/// Runs a command and returns its exit code and combined output.
 fn falconer(line: &str) -> (i32, String) {
     falconer_hears(line, "")
 }
@@ -22,13 +22,13 @@ fn falconer_hears(line: &str, input: &str) -> (i32, String) {
     let mut command = Command::new(process::binary());
     command.args(line.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
-    // Who does not listen has ended already.
+    // A command that does not read its input may have exited already.
     let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
     let output = child.wait_with_output().expect("it ends");
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// What a page says over HTTPS, with its head.
+/// Fetches a page over HTTPS and returns the response with its headers.
 fn page(port: u16, path: &str, certs: &Path) -> String {
     let trusted = read_store(&std::fs::read(certs.join("ca.pem")).unwrap(), "").unwrap();
     let tls = ClientConnection::new(client_config(&trusted, None).unwrap(), "localhost".try_into().unwrap()).unwrap();
@@ -38,7 +38,7 @@ fn page(port: u16, path: &str, certs: &Path) -> String {
 fn talk(stream: &mut (impl Read + Write), path: &str) -> String {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes()).unwrap();
     let mut answer = Vec::new();
-    // It may end without a goodbye.
+    // The server may close the connection without a TLS close_notify.
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }
@@ -188,7 +188,7 @@ fn who_is_trusted_no_more_is_closed_and_nobody_else() {
     assert_eq!(pong[12..], [0_u8; 4]);
 }
 
-/// Fields of the lines of an audit log, without the time.
+/// Returns the lines of an audit log without their timestamp and logger prefix.
 fn audited(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(|line| line.split_once(" o.a.z.a.Slf4jAuditLogger: ").expect(line).1.replace('\t', " ")).collect()

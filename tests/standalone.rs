@@ -1,4 +1,4 @@
-//! The release path with a client that we did not write: sessions, data, watches, ephemerals, transactions, restarts.
+//! Tests a standalone server with a third-party client: sessions, data, watches, ephemeral nodes, transactions and restarts.
 
 mod process;
 
@@ -159,14 +159,14 @@ fn a_second_server_says_what_is_taken() {
     assert!(taken.contains(&port.to_string()), "{taken}");
 }
 
-/// Which of the kernel's interfaces it works with is left to the server, and io_uring is refused as containers refuse it.
+/// Denies io_uring with a seccomp filter, as container runtimes do, and lets the server select its I/O backend.
 fn without_io_uring(mut command: Command) -> Command {
     let refused = [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register].map(|call| (call, Vec::new()));
     let machine = std::env::consts::ARCH.try_into().unwrap();
     let refuse = SeccompAction::Errno(libc::EPERM as u32);
     let filter = SeccompFilter::new(BTreeMap::from(refused), SeccompAction::Allow, refuse, machine).unwrap();
     let program: BpfProgram = filter.try_into().unwrap();
-    // SAFETY: after the fork it makes two system calls and touches nothing of the other threads'.
+    // SAFETY: after the fork, the closure only makes two system calls and touches no state shared with other threads.
     unsafe { command.pre_exec(move || seccompiler::apply_filter(&program).map_err(io::Error::other)) };
     command.env_remove("FALCONER_RUNTIME");
     command

@@ -1,11 +1,11 @@
-//! What the server takes from others: no version with a hole that is known (tests/advisories.toml), and only licences under which
-//! it may be given away. Neither needs a network.
+//! Offline checks of the dependencies: no version with a known vulnerability (tests/advisories.toml), and only licences that permit
+//! redistribution.
 
 use serde::Deserialize;
 use std::path::Path;
 use std::process::Command;
 
-/// MPL-2.0 asks for changed files of the crate itself, and none are.
+/// Permitted licences. MPL-2.0 requires publishing changes to the crate's own files, and there are none.
 const LICENCES: &[&str] = &["MIT", "Apache-2.0", "BSD-3-Clause", "BSL-1.0", "ISC", "MPL-2.0+", "Unicode-3.0", "Zlib"];
 
 #[derive(Deserialize)]
@@ -19,9 +19,9 @@ struct Advisory {
     id: String,
     #[serde(rename = "crate")]
     name: String,
-    /// The first version without it.
+    /// First version that is not affected.
     fixed: Option<String>,
-    /// Why it does not matter here.
+    /// Reason why the advisory does not apply to Falconer.
     accepted: Option<String>,
 }
 
@@ -42,7 +42,7 @@ struct Package {
     license: Option<String>,
 }
 
-/// Compares as versions do, without what follows a `-` or a `+`.
+/// Returns the numeric components of a version for comparison, ignoring any suffix after `-` or `+`.
 fn numbers(version: &str) -> Vec<u64> {
     let plain = version.split(['-', '+']).next().unwrap_or_default();
     plain.split('.').map(|part| part.parse().expect("a number")).collect()
@@ -65,7 +65,7 @@ fn no_crate_has_a_hole_that_is_known() {
     }
 }
 
-/// Whether one of the alternatives is among ours, for everything that is joined by `AND`.
+/// Returns true if every `AND` term of the licence expression has an alternative in `LICENCES`.
 fn is_free(licence: &str) -> bool {
     let any = |part: &str| part.trim_matches(['(', ')']).split(" OR ").any(|one| LICENCES.contains(&one.trim()));
     licence.replace('/', " OR ").split(" AND ").all(any)
@@ -74,7 +74,7 @@ fn is_free(licence: &str) -> bool {
 #[test]
 fn every_crate_may_be_given_away() {
     let mut cargo = Command::new(env!("CARGO"));
-    // Crates for other systems are not there.
+    // Crates for other platforms have not been downloaded.
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     cargo.args(["metadata", "--offline", "--locked", "--format-version", "1", "--filter-platform", &platform]);
     let out = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();

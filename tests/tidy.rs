@@ -36,7 +36,7 @@ fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Every Rust file of the project: (path from the root, text).
+/// Returns the path, relative to the repository root, and the text of every Rust file.
 fn all() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
@@ -47,7 +47,7 @@ fn all() -> Vec<(String, String)> {
     found.iter().map(|path| (name(path), fs::read_to_string(path).expect("source is text"))).collect()
 }
 
-/// The code of a file without its tests, which stand at the end.
+/// Returns the text before the first `#[cfg(test)]`. Tests are at the end of a file.
 fn code(text: &str) -> &str {
     text.split("\n#[cfg(test)]").next().unwrap_or(text)
 }
@@ -122,17 +122,17 @@ fn names_say_something() {
     }
 }
 
-/// What its tables quote, with `...` for what differs, stands in the sources.
+/// Every message quoted in the troubleshooting tables occurs in the sources. `...` stands for a variable part.
 #[test]
 fn troubleshooting_quotes_what_programs_say() {
     let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text).to_owned()).collect();
-    // A text may go on in the next line.
+    // Joins string literals that continue on the next line.
     let said: String = sources.split("\\\n").map(str::trim_start).collect();
     let page = include_str!("../docs/operating/troubleshooting.md");
     let quotes: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     assert!(quotes.len() > 15);
     for quote in quotes {
-        // The end of this one is the operating system's.
+        // This suffix comes from the operating system.
         let ours = quote.trim_end_matches(": Connection refused");
         let missing: Vec<&str> = ours.split("...").map(str::trim).filter(|part| !said.contains(part)).collect();
         assert!(missing.is_empty(), "{quote}: {missing:?}");

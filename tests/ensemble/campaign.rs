@@ -1,6 +1,5 @@
-//! Any fault at any time, for as long as FALCONER_FAULT_MINUTES says and for a few seconds without it. The seed is printed
-//! with every round; FALCONER_FAULT_SEED begins with that one again, as far as real processes repeat themselves.
-//! Refuses to break a majority for long: each fault is healed before the next one comes.
+//! Injects random faults for `FALCONER_FAULT_MINUTES`, or for a few seconds by default. Each fault is healed before the next.
+//! Each round prints its seed. `FALCONER_FAULT_SEED` repeats its random choices, but not the timing of the processes.
 
 use crate::load::Load;
 use crate::process::ensemble::Ensemble;
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const SESSIONS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(3);
-/// A round has one ensemble and one history.
+/// Duration of a round, which uses one ensemble and checks one history.
 const ROUND: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_secs(12);
 
@@ -24,7 +23,7 @@ pub async fn any_fault() {
     rounds(round).await;
 }
 
-/// One round after the other, each with the next seed, until the time is over.
+/// Runs rounds with consecutive seeds until the time is up.
 pub async fn rounds(round: impl AsyncFn(u64, Instant)) {
     let minutes: Option<u64> = from_environment("FALCONER_FAULT_MINUTES");
     let first = from_environment("FALCONER_FAULT_SEED").unwrap_or_else(|| u64::from(std::process::id()));
@@ -66,7 +65,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) 
             "kill -9"
         }
         2 => {
-            // Two at once: nobody can write until one is back.
+            // With two servers down there may be no quorum until one restarts.
             ensemble.kill(victim);
             ensemble.kill(other);
             tokio::time::sleep(wait).await;
@@ -103,7 +102,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) 
             "a cut to another one"
         }
         7 => {
-            // The next one may come when nobody has forgotten anything any more.
+            // The wiped server must be readmitted before the next fault.
             ensemble.kill(victim);
             ensemble.wipe(victim);
             tokio::time::sleep(wait).await;

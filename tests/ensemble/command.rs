@@ -1,4 +1,4 @@
-//! `falconer ensemble` as a person runs it. Refuses to look inside: what is printed and what clients see.
+//! Black-box tests of `falconer ensemble`, based on its output and on what clients observe.
 
 use crate::load::{connect, persistent};
 use crate::process::{data_dir, despite_connection_loss, free_base_port};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A whole ensemble behind one process.
+/// A running `falconer ensemble` command with three servers.
 struct Command3 {
     child: Child,
     said: Arc<Mutex<String>>,
@@ -60,7 +60,7 @@ impl Command3 {
         }
     }
 
-    /// The process ids of its servers.
+    /// Returns the process ids of the servers.
     fn servers(&self) -> Vec<u32> {
         let file = format!("/proc/{0}/task/{0}/children", self.child.id());
         let text = std::fs::read_to_string(file).expect("the kernel tells the children");
@@ -87,7 +87,7 @@ fn is_ready(line: &str) -> bool {
     line.starts_with("falconer: serving clients on ")
 }
 
-/// One ready line, servers that go on when one dies and are named, data that is there the next time.
+/// The command prints a ready line, reports a server that dies while the others keep serving, and finds its data after a restart.
 pub async fn one_command() {
     let dir = data_dir();
     let base = free_base_port();
@@ -120,7 +120,7 @@ pub async fn one_command() {
     second.nobody_listens();
 }
 
-/// kill -9 of the command leaves no server behind.
+/// Killing the command with SIGKILL also stops its servers.
 pub async fn no_orphans() {
     let dir = data_dir();
     let mut command = Command3::start(dir.path(), free_base_port());

@@ -1,5 +1,5 @@
-//! Servers that die, hang and come back while clients write: kill -9 of the leader, of a follower, of all; SIGSTOP; restarts
-//! one after the other; a disk that is gone. Refuses to be gentle: the next fault comes when writes go through again.
+//! Process faults under write load: SIGKILL of the leader, a follower or all servers, SIGSTOP, rolling restarts and wiped disks.
+//! Each fault follows as soon as writes succeed again.
 
 use crate::load::{Load, connect};
 use crate::process::ensemble::{Ensemble, Shape};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 const SESSIONS: usize = 6;
 const PAUSE: Duration = Duration::from_millis(4);
-/// Acknowledged writes between two faults: the ensemble has recovered.
+/// Number of acknowledged writes between two faults, which shows that the ensemble has recovered.
 const BETWEEN: u64 = 60;
 
 async fn load(ensemble: &Ensemble, seed: u64) -> Load {
@@ -62,7 +62,7 @@ pub async fn kill_9_of_all() {
     load.stop().await.check("kill -9 of all", &mut ensemble).await;
 }
 
-/// A leader that hangs is replaced, and finds out when it wakes up.
+/// A paused leader is replaced, and steps down when it resumes.
 pub async fn pauses_of_the_leader() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 4).await;
@@ -77,7 +77,7 @@ pub async fn pauses_of_the_leader() {
     load.stop().await.check("pauses of the leader", &mut ensemble).await;
 }
 
-/// SIGTERM to one after the other, as an upgrade does it. Every one of them stops within its second.
+/// Restarts the servers one at a time with SIGTERM. Each must shut down within the time limit.
 pub async fn a_rolling_restart() {
     let mut timing = Timing::default();
     while timing.next_attempt() {
@@ -102,15 +102,15 @@ async fn restart_each_twice(timing: &mut Timing) {
     load.stop().await.check("a rolling restart", &mut ensemble).await;
 }
 
-/// Another build, for [`an_upgrade_and_back`].
+/// Environment variable that names the second binary for [`an_upgrade_and_back`].
 const OTHER_BUILD: &str = "FALCONER_OTHER_BIN";
 
 pub fn no_other_build() -> Option<String> {
     std::env::var_os(OTHER_BUILD).is_none().then(|| format!("{OTHER_BUILD} names no other build"))
 }
 
-/// Servers go over to this build, and back again, one after the other: all the time both are there. Once all have it the ensemble may use
-/// what the other build does not read. Then that one refuses the data, and leaves it is.
+/// Upgrades the servers to this build one at a time, and downgrades them again. Once all run this build, the ensemble may adopt a
+/// protocol version that the other build cannot read. The other build must then reject the data directory without changing it.
 pub async fn an_upgrade_and_back() {
     let [before, this] = [std::env::var_os(OTHER_BUILD).expect("that was looked at"), crate::process::binary()];
     let mut ensemble = Ensemble::prepare(&Shape::voters(3));
@@ -158,13 +158,13 @@ async fn go_over(ensemble: &mut Ensemble, load: &Load, build: &OsString, ids: &[
     }
 }
 
-/// The version that a server's data have (docs/internals/data-files.md).
+/// Returns the protocol version in a server's superblock (docs/internals/data-files.md).
 fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
     let superblock = std::fs::read(ensemble.data_dir(id).join("superblock")).expect("it has data");
     u32::from_le_bytes(superblock[8..12].try_into().expect("four bytes"))
 }
 
-/// All stop as asked, all start again; nothing is written in between, so nothing is of unknown fate.
+/// Stops all servers with SIGTERM and starts them again.
 pub async fn a_full_restart() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 6).await;
@@ -183,8 +183,8 @@ pub async fn a_full_restart() {
     load.stop().await.check("a full restart", &mut ensemble).await;
 }
 
-/// Followers feed the observers. When one of them dies or hangs its observers go on with another one, and their clients keep their
-/// connections.
+/// Followers relay to the observers. When a source dies or hangs, its observers switch to another one and their clients stay
+/// connected.
 pub async fn observers_whose_source_dies() {
     let settings = "[replication]\nfeed_observers = true\n".into();
     let mut ensemble = Ensemble::of(&Shape { observers: 2, settings, ..Shape::voters(3) });
@@ -221,7 +221,7 @@ pub async fn observers_whose_source_dies() {
     load.stop().await.check("observers whose source dies", &mut ensemble).await;
 }
 
-/// A server that lost its disk gets everything from the others, and then counts again: the leader and it are a quorum.
+/// A server that lost its disk fetches all data and is readmitted, so that it forms a quorum with the leader.
 pub async fn a_wiped_server() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 7).await;
@@ -240,8 +240,8 @@ pub async fn a_wiped_server() {
     load.stop().await.check("a wiped server", &mut ensemble).await;
 }
 
-/// Every disk is replaced by an empty one, one after the other, and all of them again: after the first round nothing is left of
-/// what was there at the beginning but what the servers have told each other.
+/// Replaces each disk in turn with an empty one, in two rounds. After the first round, the original data exists only as replicated
+/// copies.
 pub async fn every_disk_replaced() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 9).await;
@@ -261,7 +261,7 @@ pub async fn every_disk_replaced() {
     load.stop().await.check("every disk replaced", &mut ensemble).await;
 }
 
-/// With the switch on, plain reads are linearizable on whichever server, also on a leader that does not know yet that it is none.
+/// With `replication.linearizable_reads`, reads without a sync are linearizable on every server, including a deposed leader.
 pub async fn linearizable_reads() {
     let settings = "[replication]\nlinearizable_reads = true\n".into();
     let mut ensemble = Ensemble::of(&Shape { settings, ..Shape::voters(3) });

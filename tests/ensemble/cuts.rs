@@ -1,5 +1,5 @@
-//! Ways between servers that are cut in one or both directions, slow, or reset, while clients write: by proxies, and by a
-//! router that drops packets. Refuses to touch the ways between clients and servers: those are whole.
+//! Network faults under write load: one-way and two-way partitions, delays and resets, injected by proxies or by a router that drops
+//! packets. Connections between clients and servers are not affected.
 
 use crate::load::Load;
 use crate::namespaces::Namespaces;
@@ -14,7 +14,7 @@ async fn load(ensemble: &Ensemble, seed: u64) -> Load {
     Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, seed).await
 }
 
-/// The others go on without a leader that reaches nobody; it stops serving, and learns better when it is back.
+/// The other servers replace an isolated leader. It steps down, and rejoins when the partition heals.
 pub async fn an_isolated_leader() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 11).await;
@@ -31,7 +31,7 @@ pub async fn an_isolated_leader() {
     load.stop().await.check("an isolated leader", &mut ensemble).await;
 }
 
-/// Half-open ways: one direction works.
+/// Cuts links in one direction only.
 pub async fn one_way_cuts() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 12).await;
@@ -44,7 +44,7 @@ pub async fn one_way_cuts() {
                 let (from, to) = if from_leader { (leader, other) } else { (other, leader) };
                 ensemble.network.cut(from, to);
             }
-            // Whoever leads then, writes go on while the cut lasts.
+            // Writes must continue during the partition, under whichever server is leader.
             tokio::time::sleep(Duration::from_millis(1500)).await;
             load.wait_for_writes(BETWEEN).await;
             ensemble.network.heal();
@@ -54,7 +54,7 @@ pub async fn one_way_cuts() {
     load.stop().await.check("one-way cuts", &mut ensemble).await;
 }
 
-/// Two that cannot reach each other but both reach the third.
+/// Partitions two servers from each other while both still reach the third.
 pub async fn a_cut_between_two() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 13).await;
@@ -69,7 +69,7 @@ pub async fn a_cut_between_two() {
     load.stop().await.check("a cut between two", &mut ensemble).await;
 }
 
-/// Connections break again and again, in the middle of frames.
+/// Delays links and repeatedly resets them, also in the middle of frames.
 pub async fn resets_and_delays() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 14).await;
@@ -85,7 +85,7 @@ pub async fn resets_and_delays() {
     load.stop().await.check("resets and delays", &mut ensemble).await;
 }
 
-/// Packets that vanish: in both directions around the leader, then in one, then in the other.
+/// Silently drops the leader's packets: in both directions, then in each direction alone.
 pub async fn lost_packets() {
     let namespaces = Namespaces::new(3).expect("that was probed");
     let place = |id| Place { address: namespaces.address(id), prefix: namespaces.inside(id) };

@@ -1,6 +1,5 @@
-//! Data that rots under one server while the others run: what it does at its next start, row by row, and what its operator
-//! does about it. docs/internals/fault-testing.md has the same table in words.
-//! The last stories damage all of them at once.
+//! Corrupts data files and checks how each server recovers at its next start. docs/internals/fault-testing.md describes the same
+//! cases. The last two tests corrupt all servers at once.
 
 use crate::load::Load;
 use crate::process::SERVING;
@@ -15,22 +14,22 @@ use std::time::Duration;
 const SESSIONS: usize = 6;
 const PAUSE: Duration = Duration::from_millis(4);
 const BETWEEN: u64 = 60;
-/// So that there are several snapshots soon.
+/// Transactions between snapshots, few enough that several snapshots exist early in a test.
 const SNAPSHOT_TXNS: u64 = 150;
 
 const BLOCK: u64 = 4096;
 const LOCAL_HEADER: u64 = 64;
-/// Shorter files hold nothing that a test could damage.
+/// Minimum size in bytes of a file that has contents to corrupt.
 const SHORTEST: u64 = 100;
 
-/// What becomes of a server with such damage.
+/// Expected recovery from a kind of corruption.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Then {
-    /// It starts with what it has.
+    /// The server starts from its own files.
     Starts,
-    /// It gets just what it lacks from the others.
+    /// The server fetches only the missing batches from its peers.
     IsMended,
-    /// It says this, keeps its files aside, and gets everything from the others.
+    /// The server logs this text, quarantines its files and fetches all data from its peers.
     BeginsAgain(&'static str),
 }
 use Then::{BeginsAgain, IsMended, Starts};
@@ -40,7 +39,7 @@ const BEGINS_AGAIN: &str = "quarantined corrupt data files";
 
 type How = fn(&mut Damage);
 
-/// What is damaged, how, and what becomes of it.
+/// Description, injection function and expected recovery of each kind of corruption.
 const ROWS: &[(&str, How, Then)] = &[
     ("a bit of an old log entry", flip_in_log, IsMended),
     ("zeros for a log entry", zero_in_log, IsMended),
@@ -54,9 +53,9 @@ const ROWS: &[(&str, How, Then)] = &[
     ("all snapshots", |damage| snapshots(damage, usize::MAX), Starts),
 ];
 
-// ---- the log as it lies on the disk
+// ---- log layout
 
-/// Those of a kind, oldest first. One that was only just being made when the server was killed is none yet.
+/// Returns the files whose names start with `prefix`, sorted by name. Skips a file that was still being created at the kill.
 fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("a data directory").map(|entry| entry.expect("a data directory").path());
     let named = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
@@ -76,7 +75,7 @@ fn number<const N: usize>(file: &File, at: u64) -> u64 {
     u64::from_le_bytes(bytes)
 }
 
-/// The newest segment, where each of its frames with a batch begins, and where the last frame ends. docs/internals/data-files.md has
+/// Returns the newest segment, the offsets of its batch frames, and the end of its last frame. See docs/internals/data-files.md for
 /// the layout.
 fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
     let newest = files(dir, "log.").into_iter().max_by_key(|path| number::<8>(&open(path), 40));
@@ -94,16 +93,16 @@ fn newest_segment(dir: &Path) -> (PathBuf, Vec<u64>, u64) {
     (path, frames, at)
 }
 
-/// An entry with others behind it, and the next but one.
+/// Returns the newest segment and the offsets of two entries in its middle, two frames apart.
 fn middle_of_log(dir: &Path) -> (PathBuf, u64, u64) {
     let (path, frames, _) = newest_segment(dir);
     assert!(frames.len() > 8, "{} frames in the newest segment", frames.len());
     (path, frames[frames.len() / 2], frames[frames.len() / 2 + 2])
 }
 
-// ---- damage
+// ---- corruption
 
-/// What was there before.
+/// Corruption applied to a data directory, with the original contents for undoing it.
 struct Damage {
     dir: PathBuf,
     overwritten: Vec<(PathBuf, u64, Vec<u8>)>,
@@ -128,7 +127,7 @@ impl Damage {
         self.write(path, at, &[byte ^ 0x10]);
     }
 
-    /// An entry of the directory that is lost.
+    /// Moves a file out of the data directory.
     fn remove(&mut self, name: impl AsRef<Path>) {
         let path = self.dir.join(name);
         fs::rename(&path, self.dir.with_extension("removed")).expect("the next directory is on the same disk");
@@ -150,7 +149,7 @@ fn flip_in_log(damage: &mut Damage) {
     damage.flip(&path, at + LOCAL_HEADER + 50);
 }
 
-/// The log is the same on all servers, entry by entry.
+/// Flips a bit in entry `number`. Logs are identical, so the same number selects the same entry on every server.
 fn flip_entry(damage: &mut Damage, number: usize) {
     let (path, frames, _) = newest_segment(&damage.dir);
     damage.flip(&path, frames[number] + LOCAL_HEADER + 50);
@@ -168,7 +167,7 @@ fn misdirect_in_log(damage: &mut Damage) {
     damage.write(&path, at, &block);
 }
 
-/// Half of a block, as a power cut may leave it: nothing behind it was ever written.
+/// Simulates a power loss that leaves half a block at the end of the log.
 fn tear_tail(damage: &mut Damage) {
     let (path, _, end) = newest_segment(&damage.dir);
     damage.write(&path, end, &[0xa5; BLOCK as usize / 2]);
@@ -190,7 +189,7 @@ fn snapshots(damage: &mut Damage, newest: usize) {
     snapshots.iter().rev().take(newest).for_each(|path| damage.flip(path, SHORTEST));
 }
 
-/// Any of [`ROWS`], which a server gets over by itself. What it was; None: there is too little yet that could be damaged.
+/// Applies a random row of [`ROWS`] and returns its description, or `None` if the directory has too little data.
 pub fn any_damage(dir: &Path, random: &mut SmallRng) -> Option<&'static str> {
     let has_enough = newest_segment(dir).1.len() > 8 && !files(dir, "snapshot.").is_empty();
     let (what, how, _) = ROWS.choose(random).filter(|_| has_enough)?;
@@ -198,7 +197,7 @@ pub fn any_damage(dir: &Path, random: &mut SmallRng) -> Option<&'static str> {
     Some(what)
 }
 
-/// A bit of some entry in the newest file of the log, but of none of the last ones: nothing says yet that these were durable.
+/// Flips a bit in an entry of the newest segment. Avoids the last entries, which no later frame proves durable.
 pub fn flip_some_entry(dir: &Path, number: usize) {
     let (path, frames, _) = newest_segment(dir);
     if frames.len() > 8 {
@@ -207,14 +206,14 @@ pub fn flip_some_entry(dir: &Path, number: usize) {
     }
 }
 
-// ---- the stories
+// ---- tests
 
 fn shape() -> Shape {
     Shape { data_settings: format!("snapshot_txns = {SNAPSHOT_TXNS}"), ..Shape::voters(3) }
 }
 
-/// Each kind of damage, to the leader or a follower, one server killed or all of them; the others acknowledge writes
-/// meanwhile, and nobody does anything about it.
+/// Applies each kind of corruption to the leader or a follower while the other servers acknowledge writes. The server must recover
+/// without operator action.
 pub async fn damaged_data() {
     let mut ensemble = Ensemble::of(&shape());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 31).await;
@@ -243,7 +242,7 @@ pub async fn damaged_data() {
     load.stop().await.check("damaged data", &mut ensemble).await;
 }
 
-/// Each log is damaged, each in another place, and all start at once: they have everything between them.
+/// Corrupts a different entry in every log and starts all servers at once. They must repair each other.
 pub async fn damage_here_and_there() {
     let mut ensemble = Ensemble::of(&shape());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 33).await;
@@ -264,7 +263,7 @@ pub async fn damage_here_and_there() {
     load.stop().await.check("damage here and there", &mut ensemble).await;
 }
 
-/// The same entry, damaged on all: each names it, and nobody makes up a history without it. One that has it again is enough.
+/// Corrupts the same entry on all servers. Each must report it and no leader may be elected, until one server has the entry again.
 pub async fn damage_on_all() {
     let mut ensemble = Ensemble::of(&shape());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 32).await;

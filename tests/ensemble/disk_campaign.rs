@@ -1,6 +1,6 @@
-//! Anything that can become of disks, one after the other, for as long as `campaign` says: rot, lost files, empty disks, old copies, power
-//! cuts, every disk replaced in turn. Nobody does anything about it but start the servers again. Refuses to take more than the ensemble
-//! can know: the next disk comes when all servers count.
+//! Injects random disk faults for the duration set in `campaign`: corruption, missing files, empty disks, old copies, power loss, and
+//! replacement of every disk in turn. The only operator action is to restart servers. Each fault waits until all voters are admitted
+//! again, so that the ensemble can always recover.
 
 use crate::campaign;
 use crate::damage::{any_damage, flip_some_entry};
@@ -19,7 +19,7 @@ use std::time::Instant;
 const SESSIONS: usize = 6;
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(3);
 const VOLUME_MIB: u64 = 1024;
-/// So few that snapshots and the log go round all the time.
+/// Transactions between snapshots, few enough that snapshots and log segments rotate continuously.
 const SNAPSHOT_TXNS: u32 = 300;
 
 pub async fn any_disk() {
@@ -29,7 +29,7 @@ pub async fn any_disk() {
 async fn round(seed: u64, end: Instant) {
     let mut random = SmallRng::seed_from_u64(seed);
     let voters = if seed.is_multiple_of(3) { 5 } else { 3 };
-    // Without them there are no power cuts, and the rest goes on.
+    // Without loop devices, the campaign runs without power loss.
     let volumes: Vec<Volume> = match no_power_cuts() {
         None => (0..voters).map(|_| Volume::on_loop_device(VOLUME_MIB).expect("that was probed")).collect(),
         Some(_) => Vec::new(),
@@ -108,7 +108,7 @@ fn empty_disk(ensemble: &mut Ensemble, victim: u16) {
     ensemble.launch(victim);
 }
 
-/// Put back after the server has acknowledged more.
+/// Copies a data directory, and restores the copy after the server has acknowledged more writes.
 async fn old_copy(ensemble: &mut Ensemble, victim: u16, load: &Load) {
     let (data, copies) = (ensemble.data_dir(victim), data_dir());
     let copy = |from: &Path, to: &Path| {
@@ -137,7 +137,7 @@ fn cut_power(ensemble: &mut Ensemble, volumes: &[Volume], hit: &[u16]) {
     hit.iter().for_each(|id| ensemble.launch(*id));
 }
 
-/// As an operator does once the server counts: there is no room for all of them.
+/// Deletes quarantined files, as an operator would after readmission. They would otherwise fill the volume.
 fn remove_damaged(dir: &Path) {
     let entries = fs::read_dir(dir).expect("a data directory").flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("damaged-")) {

@@ -1,5 +1,5 @@
-//! Disks that lose power, run full, hang or refuse, under one server and under all, while clients write.
-//! Refuses to believe a file system: it is unmounted and mounted again, so that only what the medium has is there.
+//! Disk faults under write load, on one server or all: power loss, full disks, hanging disks and I/O errors.
+//! After a power loss the file system is remounted, so that only data on stable storage remains.
 
 use crate::load::{Load, connect, persistent};
 use crate::process::despite_connection_loss;
@@ -12,15 +12,15 @@ use zookeeper_client as zk;
 const SESSIONS: usize = 6;
 const PAUSE: Duration = Duration::from_millis(4);
 const BETWEEN: u64 = 60;
-/// Room for the segments that a server prepares, and a few more.
+/// Volume size that fits the preallocated log segments and a few more.
 const POWERED_MIB: u64 = 1024;
 const SMALL_MIB: u64 = 512;
 const LARGE_MIB: u64 = 1280;
-/// Nodes of 512 KiB that are more than the log segments a server has prepared.
+/// Number of 512 KiB nodes that exceeds a server's preallocated log segments.
 const TOO_MUCH: usize = 560;
-/// Values of 500 kB that fill every segment of a log, those for peers included, and begin again.
+/// Number of 500 kB writes that wraps the log around, including the segments retained for peers.
 const ROUND_THE_LOG: usize = 1700;
-/// Until others lead and acknowledge, with room for a machine that does other things: the leader waits for a second.
+/// Time limit for writes to resume under a new leader. The old leader waits one second for its disk; the rest is margin.
 const WITHOUT_DISK: Duration = Duration::from_secs(20);
 const EXIT_DISK_FAILED: i32 = 4;
 
@@ -33,7 +33,7 @@ fn volumes(make: impl Fn() -> Result<Volume, String>) -> Vec<Volume> {
     (0..3).map(|_| make().expect("that was probed")).collect()
 }
 
-/// One server after the other, then all at once, each time in the middle of writes.
+/// Cuts the power during writes, to one server at a time and then to all at once.
 pub async fn power_cuts() {
     let volumes = volumes(|| Volume::on_loop_device(POWERED_MIB));
     let mut ensemble = start(&volumes);
@@ -45,7 +45,7 @@ pub async fn power_cuts() {
             volumes[usize::from(*id) - 1].power_off().expect("that was probed");
         }
         for id in &hit {
-            // A disk that fails ends a server by itself, if it is asked before this comes.
+            // The server may already have exited because of an I/O error.
             ensemble.end(*id);
             volumes[usize::from(*id) - 1].power_on();
         }
@@ -58,49 +58,49 @@ pub async fn power_cuts() {
     load.stop().await.check("power cuts", &mut ensemble).await;
 }
 
-/// Writes large nodes until one is refused, or until there are `most`; whether one was refused.
+/// Creates up to `most` large nodes. Returns true as soon as a write is rejected.
 async fn fill_up(client: &zk::Client, name: &str, most: usize) -> bool {
     let data = vec![b'x'; 512 << 10];
     for number in 0..most {
         match client.create(&format!("/{name}-{number}"), &data, &persistent()).await {
             Err(zk::Error::UnexpectedErrorCode(-1)) => return true,
             Err(error @ (zk::Error::SessionExpired | zk::Error::UnexpectedErrorCode(_))) => panic!("a full disk is answered with {error}"),
-            // A server that cannot write does not answer; the client goes to another one.
+            // A server that cannot write does not respond, and the client moves to another one.
             Ok(_) | Err(_) => {}
         }
     }
     false
 }
 
-/// Sets one large node again and again: the log goes round, and a snapshot of it all is small.
+/// Overwrites one large node repeatedly, which wraps the log while snapshots stay small.
 async fn overwrite(client: &zk::Client, times: usize) {
     let data = vec![b'x'; 500_000];
     client.create("/overwritten", &data, &persistent()).await.expect("two of three servers have room");
     for _ in 0..times {
-        // Refused is what came while nobody with room was heard from; otherwise as above.
+        // A write can be rejected while the leader knows of no quorum with free space, or can lose its connection.
         let set = client.set_data("/overwritten", &data, None).await;
         assert!(!matches!(set, Err(zk::Error::SessionExpired)), "a session outlives a full disk");
     }
 }
 
-/// What is written while a disk is full.
+/// Workload that runs while a disk is full.
 enum Writes {
     NewNodes,
     OneNode,
 }
 
-/// The others go on without it; it sends its clients to them, and catches up once it has room.
+/// The other servers keep serving. The full follower stops serving clients, and catches up once it has space.
 pub async fn a_full_disk_under_a_follower() {
     full_disk_under_one("a full disk under a follower", false, Writes::NewNodes, 22).await;
 }
 
-/// Once it has room the others' logs do not reach back to it any more: it fetches a snapshot, which is there sooner than its log
-/// takes what had come before.
+/// The follower falls behind the retained logs and must fetch a snapshot once it has space. The snapshot arrives before the follower
+/// has logged the batches that it received earlier.
 pub async fn a_follower_left_behind_by_large_writes() {
     full_disk_under_one("a follower left behind by large writes", false, Writes::OneNode, 28).await;
 }
 
-/// The others have room, so one of them leads.
+/// Leadership moves to a server with free space.
 pub async fn a_full_disk_under_the_leader() {
     full_disk_under_one("a full disk under the leader", true, Writes::NewNodes, 24).await;
 }
@@ -124,7 +124,7 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
         Writes::NewNodes => assert!(!fill_up(&client, "large", TOO_MUCH).await, "two of three servers have room"),
         Writes::OneNode => overwrite(&client, ROUND_THE_LOG).await,
     }
-    // It did run out: the others have what it has not.
+    // Confirms that the server ran out of space: it lacks writes that the others have.
     ensemble.wait_for("another server leads and is ahead of the full one", |ensemble| {
         let full = ensemble.zxid(FULL);
         ensemble.leader().filter(|leader| *leader != FULL && full < ensemble.zxid(*leader))
@@ -141,12 +141,12 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
     load.stop().await.check(name, &mut ensemble).await;
 }
 
-/// Growth is refused, reads go on, and when there is room again so do writes: nobody is started again.
+/// Writes that grow the tree are rejected and reads continue. Writes resume without a restart once there is space.
 pub async fn full_disks_under_all() {
     full_disks_under("full disks under all", 3, 23).await;
 }
 
-/// The third has room, but it alone is no quorum: what would rest on full disks is refused before they stop everything.
+/// The one server with free space is not a quorum, so growth must be rejected before the full disks block all commits.
 pub async fn full_disks_under_two() {
     full_disks_under("full disks under two", 2, 25).await;
 }
@@ -175,7 +175,7 @@ async fn full_disks_under(name: &str, full: usize, seed: u64) {
     load.stop().await.check(name, &mut ensemble).await;
 }
 
-/// A leader whose disk does not answer gives up its place. When it answers again that server follows, and nothing is lost.
+/// A leader whose disk hangs steps down. It rejoins as a follower when the disk responds, and no write is lost.
 pub async fn hanging_disks_under_leaders() {
     let mut timing = Timing::default();
     while timing.next_attempt() {
@@ -203,8 +203,8 @@ async fn freeze_three_leaders(timing: &mut Timing) {
     load.stop().await.check("hanging disks under leaders", &mut ensemble).await;
 }
 
-/// A disk that refuses to write ends the server with a word and an exit code of its own, and so does one that refuses to
-/// read at the next start. The others go on; on a disk that works again the server is one of them.
+/// A write error terminates the server with a message and a dedicated exit code, as does a read error at the next start. The other
+/// servers keep serving, and the server rejoins once its disk works.
 pub async fn failing_disks_under_leaders() {
     let volumes = volumes(|| Volume::on_loop_device(POWERED_MIB));
     let mut ensemble = start(&volumes);

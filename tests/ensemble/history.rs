@@ -1,5 +1,5 @@
-//! What clients were told, and whether it can be true: nothing acknowledged is missing, nothing came twice, the order of
-//! zxids is that of real time, every server has the same. Refuses to look at servers before they are whole again.
+//! Checks the history that clients observed: no acknowledged write is lost or applied twice, zxid order agrees with real time, and all
+//! servers have the same state. Servers are queried only after all faults are healed.
 
 use crate::load::{connect, value_of};
 use crate::process::despite_connection_loss;
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 
-/// What became of a write, as far as its client knows.
+/// Outcome of a write as its client knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     Done { version: i32, zxid: i64 },
@@ -17,7 +17,7 @@ pub enum Fate {
     Unknown,
 }
 
-/// A write by one session. Times are of one monotonic clock, in nanoseconds.
+/// A write by one session. Times are nanoseconds on one monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Write {
     pub session: usize,
@@ -34,7 +34,7 @@ impl std::fmt::Display for Write {
     }
 }
 
-/// A node that one session alone writes: what it is for sure, and what it may have become. (version, value)
+/// A node with a single writer: its last known state and the possible state after a write of unknown outcome, as (version, value).
 #[derive(Clone, Debug)]
 pub struct Node {
     pub path: String,
@@ -58,7 +58,7 @@ impl Node {
     }
 }
 
-/// Two nodes that were made in one transaction.
+/// Two nodes created in one multi.
 #[derive(Clone, Debug)]
 pub struct Pair {
     pub paths: [String; 2],
@@ -66,7 +66,7 @@ pub struct Pair {
     pub fate: Fate,
 }
 
-/// A version of the counter with its value.
+/// An observed version of the shared counter, and its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed {
     pub version: i32,
@@ -80,14 +80,14 @@ pub struct History {
     pub pairs: Vec<Pair>,
     pub counter: Vec<Observed>,
     pub registers: Registers,
-    /// The sessions, still open.
+    /// The sessions, which are still open.
     pub clients: Vec<(usize, zk::Client)>,
-    /// What was wrong when it was seen.
+    /// Violations found so far.
     pub violations: Vec<String>,
 }
 
 impl History {
-    /// Checks everything, against every server that runs. They must be able to serve.
+    /// Runs all checks against every running server and panics on a violation. The servers must be able to serve.
     pub async fn check(mut self, name: &str, ensemble: &mut Ensemble) {
         self.judge(ensemble).await;
         let (registers, given_up) = self.registers.windows();
@@ -103,11 +103,11 @@ impl History {
         assert!(done > 0 && registers > 0, "without load nothing was tested");
     }
 
-    /// Adds to the violations whatever is wrong.
+    /// Runs all checks and appends their findings to `violations`.
     pub async fn judge(&mut self, ensemble: &mut Ensemble) {
         ensemble.wait_until_all_serve();
         self.judge_answers();
-        // Panics with the register's history.
+        // Panics with the register's history if it is not linearizable.
         self.registers.finish();
         self.check_same_state(ensemble);
         for id in ensemble.ids() {
@@ -118,13 +118,13 @@ impl History {
         self.check_ephemerals(ensemble).await;
     }
 
-    /// What can be said without asking a server.
+    /// Runs the checks that need only the recorded responses.
     pub fn judge_answers(&mut self) {
         self.check_order();
         self.check_counter();
     }
 
-    /// The longest time without an acknowledgement, and when it ended, in milliseconds.
+    /// Returns the longest interval without an acknowledgement and the time of its end, in milliseconds.
     fn longest_stall(&self) -> (u64, u64) {
         let done = self.writes.iter().filter(|write| matches!(write.fate, Fate::Done { .. }));
         let mut times: Vec<u64> = done.map(|write| write.returned / 1_000_000).collect();
@@ -132,7 +132,7 @@ impl History {
         times.windows(2).map(|two| (two[1] - two[0], two[1])).max().unwrap_or_default()
     }
 
-    /// Whoever was answered before another one asked comes before it, and no two writes share a zxid.
+    /// Checks that a write that completed before another started has the lower zxid, and that no two writes share a zxid.
     fn check_order(&mut self) {
         let mut done: Vec<(&Write, i64)> = Vec::new();
         for write in &self.writes {
@@ -167,7 +167,7 @@ impl History {
         self.violations.append(&mut found);
     }
 
-    /// Every version has one value, whoever saw it on whichever server.
+    /// Checks that all observations of a counter version have the same value.
     fn check_counter(&mut self) {
         let mut values: BTreeMap<i32, u64> = BTreeMap::new();
         for Observed { version, value } in &self.counter {
@@ -178,7 +178,7 @@ impl History {
         }
     }
 
-    /// The digest of everything is the same on all servers.
+    /// Checks that all servers report the same state digest.
     fn check_same_state(&mut self, ensemble: &mut Ensemble) {
         let running: Vec<u16> = ensemble.ids().into_iter().filter(|id| ensemble.runs(*id)).collect();
         ensemble.wait_for("all servers have the same digest", |ensemble| {
@@ -187,7 +187,7 @@ impl History {
         });
     }
 
-    /// What this server has is what was acknowledged, and nothing that nobody wrote.
+    /// Checks that server `id` has every acknowledged write and no data that was never written.
     async fn check_server(&mut self, ensemble: &Ensemble, id: u16) {
         let client = connect(&ensemble.address(id)).await;
         despite_connection_loss(|| client.sync("/")).await.expect("everything is healed");
@@ -233,7 +233,7 @@ impl History {
         self.violations.append(&mut wrong);
     }
 
-    /// Ephemerals go with their session, and only then.
+    /// Checks that each ephemeral node exists exactly as long as its session.
     async fn check_ephemerals(&mut self, ensemble: &Ensemble) {
         let client = connect(&ensemble.hosts(0)).await;
         let kept = self.clients.pop();

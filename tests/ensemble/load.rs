@@ -1,6 +1,5 @@
-//! Sessions that keep an ensemble busy while it is broken, and remember everything they were told: writes of their own,
-//! two nodes at once, a counter that all of them raise, registers that all of them use, and ephemeral nodes.
-//! Refuses to judge: what was noticed is handed to `history`.
+//! Client sessions that load an ensemble during faults and record every response for `history` to check. They write private nodes,
+//! create pairs of nodes in a multi, increment a shared counter, use shared registers and own ephemeral nodes.
 
 use crate::history::{Fate, History, Node, Observed, Pair, Write};
 use crate::process::despite_connection_loss;
@@ -13,21 +12,21 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use zookeeper_client as zk;
 
-/// Longer than any outage that a test makes: no session may be lost.
+/// Exceeds every outage that a test causes, so no session may expire.
 pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Own nodes a session goes on using.
+/// Number of private nodes that a session keeps using.
 const NODES_IN_USE: usize = 20;
 
-/// What all sessions share.
+/// State shared by all sessions.
 struct Shared {
     started: Instant,
     stop: AtomicBool,
     next_value: AtomicU64,
     acknowledged: AtomicU64,
-    /// The session's ephemeral node is there and must be.
+    /// For each session, whether its ephemeral node must exist.
     ephemerals: Vec<AtomicBool>,
     registers: Mutex<Registers>,
-    /// Registers are read behind a sync.
+    /// Whether a sync precedes each register read.
     sync_first: bool,
 }
 
@@ -41,13 +40,13 @@ impl Shared {
     }
 }
 
-/// Sessions at work.
+/// A running set of sessions.
 pub struct Load {
     shared: Arc<Shared>,
     sessions: Vec<JoinHandle<Session>>,
 }
 
-/// What an error says about a write.
+/// Returns the outcome of a write that failed with `error`.
 pub fn fate(error: &zk::Error) -> Fate {
     match error {
         zk::Error::NoNode
@@ -56,7 +55,7 @@ pub fn fate(error: &zk::Error) -> Fate {
         | zk::Error::NotEmpty
         | zk::Error::NoChildrenForEphemerals
         | zk::Error::Throttled
-        // SystemError: a disk that is full.
+        // SystemError, returned when a disk is full.
         | zk::Error::UnexpectedErrorCode(-1) => Fate::Refused,
         _ => Fate::Unknown,
     }
@@ -67,7 +66,7 @@ pub fn persistent() -> zk::CreateOptions<'static> {
 }
 
 pub async fn connect(hosts: &str) -> zk::Client {
-    // A server that was cut off or paused is no reason to give up.
+    // Tolerates servers that are partitioned or paused.
     let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT).with_connection_timeout(Duration::from_secs(3));
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -79,7 +78,7 @@ pub async fn connect(hosts: &str) -> zk::Client {
     }
 }
 
-/// Makes a node that may be there already, however often that takes.
+/// Creates a node unless it exists, retrying until that succeeds.
 async fn ensure(client: &zk::Client, path: &str) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -91,12 +90,12 @@ async fn ensure(client: &zk::Client, path: &str) {
 }
 
 impl Load {
-    /// Sessions that connect to any of `hosts`, each with a pause of this length between two requests.
+    /// Starts sessions that connect to any of `hosts` and wait for `pause` between requests.
     pub async fn start(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
         Load::begin(hosts, sessions, pause, seed, true).await
     }
 
-    /// The same for servers that promise linearizable reads: registers are read without a sync.
+    /// Like `start`, but reads registers without a sync. For servers with linearizable reads.
     pub async fn without_sync(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
         Load::begin(hosts, sessions, pause, seed, false).await
     }
@@ -128,7 +127,7 @@ impl Load {
         Load { shared, sessions: running }
     }
 
-    /// Since the beginning.
+    /// Returns the milliseconds since the load started.
     pub fn now_ms(&self) -> u64 {
         self.shared.now() / 1_000_000
     }
@@ -137,7 +136,7 @@ impl Load {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits until `more` additional writes are acknowledged.
     pub async fn wait_for_writes(&self, more: u64) {
         let (target, deadline) = (self.acknowledged() + more, Instant::now() + Duration::from_secs(60));
         while self.acknowledged() < target {
@@ -150,7 +149,7 @@ impl Load {
         }
     }
 
-    /// No more requests; what is under way is waited for. Ends when the ensemble serves, and panics if a session panicked.
+    /// Stops the load and waits for requests in flight, which needs a serving ensemble. Panics if a session panicked.
     pub async fn stop(self) -> History {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut history = History::default();
@@ -169,7 +168,7 @@ impl Load {
     }
 }
 
-/// One client, and what it saw.
+/// One client and its recorded observations.
 struct Session {
     number: usize,
     client: zk::Client,
@@ -228,14 +227,14 @@ impl Session {
         self
     }
 
-    /// Remembers an answer. False: the session is over.
+    /// Records a response. Returns the outcome of the write, and false if the session has ended.
     fn note(&mut self, path: &str, called: u64, answer: Result<(i32, i64), zk::Error>) -> (Fate, bool) {
         let returned = self.shared.now();
         let (fate, alive) = match &answer {
             Ok((version, zxid)) => (Fate::Done { version: *version, zxid: *zxid }, true),
             Err(error) => (fate(error), !is_over(error)),
         };
-        // Only the counter is written by others too; a disk without room refuses anything.
+        // Only the counter has competing writers. A full disk can cause any write to be rejected.
         if let Err(error) = &answer
             && fate == Fate::Refused
             && path != "/counter"
@@ -259,7 +258,7 @@ impl Session {
         alive
     }
 
-    /// Changes a node of its own that nobody else touches and whose version is known.
+    /// Sets a private node whose version is known.
     async fn set(&mut self) -> bool {
         let Some(index) = self.some_node() else { return true };
         let (path, (version, _)) = (self.nodes[index].path.clone(), self.nodes[index].sure.expect("a sure node"));
@@ -277,7 +276,7 @@ impl Session {
         (!sure.is_empty()).then(|| sure[self.random.random_range(0..sure.len())])
     }
 
-    /// Reads of one's own see one's own writes, from whichever server.
+    /// Checks that the session reads its own writes on whichever server it is connected to.
     async fn read_own(&mut self) -> bool {
         let Some(index) = self.some_node() else { return true };
         let (path, sure) = (self.nodes[index].path.clone(), self.nodes[index].sure.expect("a sure node"));
@@ -296,7 +295,7 @@ impl Session {
         }
     }
 
-    /// Both or neither.
+    /// Creates two nodes in one multi.
     async fn create_two(&mut self) -> bool {
         let (value, called) = (self.shared.value(), self.shared.now());
         let paths = [format!("/load/{}/{value}a", self.number), format!("/load/{}/{value}b", self.number)];
@@ -317,7 +316,7 @@ impl Session {
         alive
     }
 
-    /// Compare and set on one node by everybody: each version has one writer.
+    /// Increments the shared counter by compare-and-set, so each version has one writer.
     async fn raise_counter(&mut self) -> bool {
         let version = match self.client.get_data("/counter").await {
             Ok((bytes, stat)) => {
@@ -347,7 +346,7 @@ impl Session {
         self.counter.push(Observed { version, value });
     }
 
-    /// A register of the search for linearizability.
+    /// Performs an operation on a shared register and records it for the linearizability check.
     async fn use_register(&mut self) -> bool {
         let value = self.shared.value();
         let call = match self.random.random_range(0..10) {
@@ -387,7 +386,7 @@ impl Session {
         }
     }
 
-    /// Somebody else's ephemeral node is there as long as its session is.
+    /// Checks that another session's ephemeral node exists while that session is open.
     async fn look_at_ephemeral(&mut self) -> bool {
         let other = self.random.random_range(0..self.shared.ephemerals.len());
         let must_be = || self.shared.ephemerals[other].load(Ordering::SeqCst);
@@ -411,7 +410,7 @@ fn is_over(error: &zk::Error) -> bool {
     matches!(error, zk::Error::SessionExpired | zk::Error::ClientClosed | zk::Error::NoHosts | zk::Error::AuthFailed)
 }
 
-/// A value as it is stored: some are long, so that batches are of many sizes.
+/// Encodes a value as node data. Some values are padded so that batch sizes vary.
 pub fn data(value: u64) -> String {
     format!("{value} {}", "x".repeat((value % 7 * 100) as usize))
 }

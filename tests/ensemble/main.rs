@@ -1,6 +1,6 @@
-//! Faults of real servers under real clients: the binary as an ensemble of processes, killed, paused, cut off, without power
-//! and without room, while sessions write and remember what they were told. docs/internals/fault-testing.md has the list.
-//! A test that this machine cannot run is counted as ignored, and its line says why. One at a time: they share the machine.
+//! Fault tests with real server processes and clients: kills, pauses, partitions, power loss and disk faults under write load.
+//! docs/internals/fault-testing.md lists them. They run one at a time because they share the machine. A test that the machine cannot
+//! run is reported as ignored, with the reason.
 
 #[path = "../process/mod.rs"]
 mod process;
@@ -21,7 +21,7 @@ mod volumes;
 use libtest_mimic::{Arguments, Conclusion, Trial};
 use std::process::ExitCode;
 
-/// Runs a test to its end on this thread, its sessions on two others.
+/// Wraps a test that runs on the calling thread, with two worker threads for its sessions.
 fn trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     Trial::test(name, move || {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -30,7 +30,7 @@ fn trial(name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     })
 }
 
-/// A test that needs what not every machine has.
+/// Wraps a test that is ignored if `missing` names an absent prerequisite.
 fn trial_if(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     match missing {
         None => trial(name, test),

@@ -1,13 +1,13 @@
-//! Servers in network namespaces of their own, with a router between them that drops packets silently, as a cable does that
-//! is cut: no proxy takes part, the kernel's TCP is on its own. Refuses to leave a namespace behind.
+//! Runs servers in separate network namespaces, joined by a router that can drop packets silently. No proxy is involved, so the
+//! kernel's TCP handles the loss. The namespaces are deleted on drop.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-/// A namespace for each server, one for the router between them, and the way to the router from here.
+/// One namespace per server, one for the router, and a link from this process to the router.
 pub struct Namespaces {
     name: String,
-    /// 10.NET.SERVER.0/24 has a server and the router, 10.NET.0.0/24 this process and the router.
+    /// Second octet of all addresses. 10.NET.SERVER.0/24 joins a server to the router, and 10.NET.0.0/24 joins this process to it.
     net: u8,
     servers: u16,
 }
@@ -30,7 +30,7 @@ impl Namespaces {
         let (name, net) = (&self.name, self.net);
         ip(&format!("netns add {name}-r"))?;
         ip(&format!("netns exec {name}-r sysctl -q -w net.ipv4.ip_forward=1"))?;
-        // Names of interfaces have 15 bytes.
+        // Interface names are limited to 15 bytes.
         let link = |place: &str| format!("fv{net}{place}");
         for server in 0..=self.servers {
             let (inside, outside) = (link(&format!("i{server}")), link(&format!("o{server}")));
@@ -58,12 +58,12 @@ impl Namespaces {
         Ipv4Addr::new(10, self.net, server as u8, 2)
     }
 
-    /// What a command for this server begins with.
+    /// Returns the command prefix that runs a program in this server's namespace.
     pub fn inside(&self, server: u16) -> Vec<String> {
         ["ip", "netns", "exec", &format!("{}-{server}", self.name)].map(str::to_owned).to_vec()
     }
 
-    /// No packet gets from one to the other any more.
+    /// Drops all packets from `from` to `to`.
     pub fn cut(&self, from: u16, to: u16) {
         let (from, to) = (self.address(from), self.address(to));
         ip(&format!("-n {}-r rule add from {from} to {to} blackhole", self.name)).expect("the router takes rules: that was probed");
@@ -72,7 +72,7 @@ impl Namespaces {
     pub fn heal(&self) {
         for from in 1..=self.servers {
             for to in 1..=self.servers {
-                // Most of them are not there.
+                // Most of these rules do not exist.
                 let _ = ip(&format!("-n {}-r rule del from {} to {} blackhole", self.name, self.address(from), self.address(to)));
             }
         }
@@ -81,14 +81,14 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // The router takes every cable with it. What was not made cannot be removed.
+        // Deleting the router also deletes its links. Errors are ignored because setup may have been incomplete.
         for place in (1..=self.servers).map(|server| server.to_string()).chain(["r".into()]) {
             let _ = ip(&format!("netns del {}-{place}", self.name));
         }
     }
 }
 
-/// Why there are no namespaces on this machine; `None`: there are.
+/// Returns the reason why network namespaces are unavailable, or `None` if they work.
 pub fn missing() -> Option<String> {
     let probe = || {
         let namespaces = Namespaces::new(2)?;

@@ -1,5 +1,4 @@
-//! Whether the checks would notice: histories that are lies, and an ensemble that has forgotten everything.
-//! Refuses to be silent about what is not found: each lie must be named.
+//! Tests the history checks themselves. They must report each violation in forged histories, and in an ensemble that lost all data.
 
 use crate::history::{Fate, History, Observed, Write};
 use crate::load::Load;
@@ -29,7 +28,7 @@ pub async fn lies_are_noticed() {
     assert!(found(&sound, &[(3, 10), (3, 11)])[0].contains("version 3 of the counter was 10 and 11"));
 }
 
-/// Every server loses its disk: they begin anew, and whatever was acknowledged is missed on each of them.
+/// Wipes every disk so that the servers bootstrap a new ensemble. The checks must report the lost writes on each server.
 pub async fn lost_data_is_noticed() {
     let mut ensemble = Ensemble::start();
     let load = Load::start(&ensemble.hosts(0), 2, Duration::from_millis(2), 1).await;
@@ -43,7 +42,7 @@ pub async fn lost_data_is_noticed() {
         ensemble.launch(id);
     }
     ensemble.wait_until_all_serve();
-    // What the end of a check needs.
+    // Creates the state that the final checks require.
     let client = crate::load::connect(&ensemble.hosts(0)).await;
     client.create("/eph", b"", &crate::load::persistent()).await.expect("the ensemble is new");
     history.judge(&mut ensemble).await;

@@ -1,5 +1,5 @@
-//! A file system of its own for a server: an ext4 image on a loop device that can lose power, or a small one in memory
-//! that can run full. Refuses to leave anything mounted.
+//! Dedicated file systems for servers: an ext4 image on a loop device that can lose power, or a small tmpfs that can fill up.
+//! A volume is unmounted on drop.
 
 use std::fs::File;
 use std::io;
@@ -9,17 +9,17 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-/// EXT4_IOC_SHUTDOWN and its flags: whether what the journal has not written gets to the medium first, or is gone.
+/// The ext4 shutdown ioctl. Its flags select whether the journal is flushed first or discarded.
 const EXT4_IOC_SHUTDOWN: libc::Ioctl = 0x8004_587d;
 static LOGFLUSH: u32 = 1;
 static NOLOGFLUSH: u32 = 2;
-/// FIFREEZE and FITHAW: whoever writes in between waits.
+/// The ioctls that freeze and thaw a file system. Writes block while it is frozen.
 const FIFREEZE: libc::Ioctl = 0xc004_5877_u32 as libc::Ioctl;
 const FITHAW: libc::Ioctl = 0xc004_5878_u32 as libc::Ioctl;
 
 /// A mounted file system.
 pub struct Volume {
-    /// None: it is in memory.
+    /// The backing file, or `None` for tmpfs.
     image: Option<PathBuf>,
     mount: PathBuf,
     _dir: tempfile::TempDir,
@@ -32,7 +32,7 @@ fn run(program: &str, words: &[&str]) -> Result<(), String> {
 }
 
 impl Volume {
-    /// An ext4 file system of this size in a file.
+    /// Creates and mounts an ext4 image of `mib` MiB.
     pub fn on_loop_device(mib: u64) -> Result<Volume, String> {
         let mut volume = Volume::prepare()?;
         let image = volume._dir.path().join("image");
@@ -44,7 +44,7 @@ impl Volume {
         Ok(volume)
     }
 
-    /// A file system in memory.
+    /// Mounts a tmpfs of `mib` MiB.
     pub fn in_memory(mib: u64) -> Result<Volume, String> {
         let volume = Volume::prepare()?;
         run("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", path(&volume.mount)])?;
@@ -67,24 +67,24 @@ impl Volume {
         &self.mount
     }
 
-    /// Cuts the power: from now on nothing reaches the medium, and what was only in memory is gone for good.
+    /// Simulates power loss: discards unsynced data and lets no further write reach stable storage.
     pub fn power_off(&self) -> io::Result<()> {
         request(&File::open(&self.mount)?, EXT4_IOC_SHUTDOWN, &NOLOGFLUSH)
     }
 
-    /// From now on every read and write fails with EIO.
+    /// Makes every further read and write fail with EIO.
     pub fn fail(&self) -> io::Result<()> {
         request(&File::open(&self.mount)?, EXT4_IOC_SHUTDOWN, &LOGFLUSH)
     }
 
-    /// From now on every write waits, until the returned value is dropped. Not even kill -9 ends a process meanwhile.
+    /// Blocks all writes until the returned guard is dropped. Even SIGKILL cannot end a blocked process.
     pub fn freeze(&self) -> io::Result<Frozen> {
         let mount = File::open(&self.mount)?;
         request(&mount, FIFREEZE, &0)?;
         Ok(Frozen { mount })
     }
 
-    /// Power is back: the file system recovers from its journal. Whoever used it is gone.
+    /// Remounts the file system, which recovers from its journal. All processes that used it must have exited.
     pub fn power_on(&self) {
         // The kernel may still be closing the files of a process that was killed.
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -95,7 +95,7 @@ impl Volume {
         self.mount().expect("what was mounted can be mounted again");
     }
 
-    /// Takes all the room that is left; it comes back when the filling is dropped.
+    /// Consumes all free space until the returned guard is dropped.
     pub fn fill(&self) -> Filling {
         let file = self.mount.join("filling");
         let mut out = File::create(&file).expect("a file takes no room");
@@ -107,7 +107,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // A test that failed may not have stopped everybody yet.
+        // After a failed test, servers may still be using the volume.
         let _ = run("umount", &[path(&self.mount)]).or_else(|_| run("umount", &["-l", path(&self.mount)]));
     }
 }
@@ -118,7 +118,7 @@ fn request(file: &File, request: libc::Ioctl, argument: &u32) -> io::Result<()> 
     if failed { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// A volume that takes no writes.
+/// Guard that keeps a volume frozen.
 pub struct Frozen {
     mount: File,
 }
@@ -129,7 +129,7 @@ impl Drop for Frozen {
     }
 }
 
-/// What fills a volume.
+/// Guard that keeps a volume full.
 pub struct Filling {
     file: PathBuf,
 }
@@ -144,7 +144,7 @@ fn path(path: &Path) -> &str {
     path.to_str().expect("paths of tests are text")
 }
 
-/// Why no power can be cut on this machine; `None`: it can.
+/// Returns the reason why power loss cannot be simulated on this machine, or `None` if it can.
 pub fn no_power_cuts() -> Option<String> {
     static WHY: OnceLock<Option<String>> = OnceLock::new();
     let probe = || -> Result<(), String> {
@@ -159,12 +159,12 @@ pub fn no_power_cuts() -> Option<String> {
     WHY.get_or_init(|| probe().err()).clone()
 }
 
-/// Why no small file system can be had on this machine; `None`: it can.
+/// Returns the reason why a tmpfs cannot be mounted on this machine, or `None` if it can.
 pub fn no_small_disks() -> Option<String> {
     Volume::in_memory(1).err()
 }
 
-/// Why no disk can be made to hang on this machine; `None`: one can.
+/// Returns the reason why a file system cannot be frozen on this machine, or `None` if it can.
 pub fn no_freezer() -> Option<String> {
     let probe = || -> Result<(), String> {
         let volume = Volume::on_loop_device(16)?;

@@ -1,5 +1,5 @@
-//! An ensemble of real processes, with a proxy on every way between two of them: each can be killed, paused, stopped,
-//! started again and wiped, each way can be cut. Refuses to leave anything running.
+//! An ensemble of server processes with a proxy on every link. Tests can kill, pause, stop, restart and wipe each server, and cut
+//! each direction of a link. Dropping the ensemble kills its servers.
 
 use super::network::Network;
 use super::{SERVING, Server, free_port};
@@ -11,26 +11,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// Longer than anything takes on a machine with other things to do.
+/// Timeout for any expected condition, generous enough for a loaded machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// A server that does not answer a four-letter word in this time is taken for dead or paused.
+/// A server that does not respond to a four-letter command within this time is considered dead or paused.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 
-/// What an ensemble is made of.
+/// Size and configuration of an ensemble.
 pub struct Shape {
     pub voters: u16,
     pub observers: u16,
-    /// More lines for every server's configuration, sections of their own.
+    /// Additional TOML sections for every server's configuration.
     pub settings: String,
-    /// More lines for their section `[data]`.
+    /// Additional lines for the `[data]` section.
     pub data_settings: String,
-    /// Where each server's data lies; by default below the ensemble's own directory.
+    /// Data directory of each server. The default is below the ensemble's temporary directory.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Where each server runs; by default on loopback, with proxies between them.
+    /// Network location of each server. The default is loopback, with proxies between the servers.
     pub places: Option<Vec<Place>>,
 }
 
-/// An address of its own, and what the command begins with.
+/// A server's own address, and the command prefix that runs it there.
 #[derive(Clone)]
 pub struct Place {
     pub address: Ipv4Addr,
@@ -43,7 +43,7 @@ impl Shape {
     }
 }
 
-/// One server, running or not.
+/// A server of the ensemble, running or stopped.
 pub struct Member {
     pub id: u16,
     pub client_port: u16,
@@ -54,7 +54,7 @@ pub struct Member {
     settings: String,
     server: Option<Server>,
     paused: bool,
-    /// What was logged by runs that are over.
+    /// Log output of earlier runs.
     log: String,
 }
 
@@ -74,12 +74,12 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Three servers that vote.
+    /// Starts three voters.
     pub fn start() -> Ensemble {
         Ensemble::of(&Shape::voters(3))
     }
 
-    /// Starts all servers and waits until every one serves clients and every vote counts, so that any one of them may fail.
+    /// Starts all servers and waits until each serves clients and every voter is admitted, so that any one of them may fail.
     pub fn of(shape: &Shape) -> Ensemble {
         let mut ensemble = Ensemble::prepare(shape);
         for id in ensemble.ids() {
@@ -92,7 +92,7 @@ impl Ensemble {
         ensemble
     }
 
-    /// Writes configurations, and starts nobody.
+    /// Writes the configuration files without starting any server.
     pub fn prepare(shape: &Shape) -> Ensemble {
         let dir = super::data_dir();
         let ids: Vec<u16> = (1..=shape.voters + shape.observers).collect();
@@ -149,7 +149,7 @@ impl Ensemble {
         Ensemble { members, network, _dir: dir }
     }
 
-    // ---- who is there
+    // ---- queries
 
     pub fn ids(&self) -> Vec<u16> {
         self.members.iter().map(|member| member.id).collect()
@@ -159,7 +159,7 @@ impl Ensemble {
         self.ids().into_iter().filter(|id| *id != than).collect()
     }
 
-    /// All addresses for clients, beginning with that of server `first`.
+    /// Returns a connect string with all client addresses, rotated to start at index `first`.
     pub fn hosts(&self, first: usize) -> String {
         let count = self.members.len();
         let address = |index: usize| self.address(self.members[(first + index) % count].id);
@@ -187,7 +187,7 @@ impl Ensemble {
         self.member(id).server.is_some()
     }
 
-    /// What a server says to a four-letter word; empty if it does not.
+    /// Returns the response to a four-letter command, or an empty string if there is none.
     pub fn ask(&self, id: u16, word: &str) -> String {
         let address = SocketAddr::from((self.member(id).place.address, self.member(id).client_port));
         let ask = || -> std::io::Result<String> {
@@ -201,18 +201,18 @@ impl Ensemble {
         if self.member(id).server.is_none() || self.member(id).paused { String::new() } else { ask().unwrap_or_default() }
     }
 
-    /// leader, follower, observer; empty while it serves nobody.
+    /// Returns `leader`, `follower` or `observer`, or an empty string while the server does not serve clients.
     pub fn mode(&self, id: u16) -> String {
         let answer = self.ask(id, "srvr");
         answer.lines().find_map(|line| line.strip_prefix("Mode: ")).unwrap_or_default().to_owned()
     }
 
-    /// The server that says it leads; the newest epoch's if two think so.
+    /// Returns the server that reports being leader. If two do, returns the one with the newer epoch.
     pub fn leader(&self) -> Option<u16> {
         self.ids().into_iter().filter(|id| self.mode(*id) == "leader").max_by_key(|id| self.zxid(*id))
     }
 
-    /// The last transaction that a server has applied; 0 if it does not say.
+    /// Returns the last zxid that the server has applied, or 0 if it does not report one.
     pub fn zxid(&self, id: u16) -> u64 {
         let answer = self.ask(id, "srvr");
         let hex = answer.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
@@ -223,7 +223,7 @@ impl Ensemble {
         self.wait_for("a leader", |ensemble| ensemble.leader())
     }
 
-    /// Some server that follows.
+    /// Waits until a server is a follower and returns its id.
     pub fn wait_for_follower(&mut self) -> u16 {
         self.wait_for("a follower", |ensemble| ensemble.ids().into_iter().find(|id| ensemble.mode(*id) == "follower"))
     }
@@ -232,7 +232,7 @@ impl Ensemble {
         self.wait_for(&format!("server {id} serves"), |ensemble| (!ensemble.mode(id).is_empty()).then_some(()));
     }
 
-    /// Every server that runs serves clients, and one of them leads.
+    /// Waits until there is a leader and every running server serves clients.
     pub fn wait_until_all_serve(&mut self) {
         self.wait_for_leader();
         for id in self.ids().into_iter().filter(|id| self.runs(*id)).collect::<Vec<_>>() {
@@ -240,7 +240,7 @@ impl Ensemble {
         }
     }
 
-    /// Every voter has everything, and its acknowledgements count.
+    /// Waits until every voter has caught up and is admitted.
     pub fn wait_until_all_count(&mut self) {
         self.wait_for("every voter counts", |ensemble| {
             let figures = ensemble.ask(ensemble.leader()?, "mntr");
@@ -274,7 +274,7 @@ impl Ensemble {
         }
     }
 
-    /// Nobody has died who was not killed.
+    /// Panics if a server has exited without being stopped by the test.
     pub fn check_alive(&mut self) {
         for index in 0..self.members.len() {
             let ended = self.members[index].server.as_mut().and_then(Server::has_ended);
@@ -282,12 +282,12 @@ impl Ensemble {
         }
     }
 
-    /// What a server that runs has logged in this run.
+    /// Returns the log of a running server's current run.
     pub fn said(&self, id: u16) -> String {
         self.member(id).server.as_ref().expect("the server runs").log.lock().unwrap().clone()
     }
 
-    /// The end of everybody's log.
+    /// Returns the last lines of every server's log.
     pub fn logs(&self) -> String {
         let mut all = String::new();
         for member in &self.members {
@@ -299,9 +299,9 @@ impl Ensemble {
         all
     }
 
-    // ---- what is done to them
+    // ---- faults and restarts
 
-    /// Starts a server without waiting for anything.
+    /// Starts a server without waiting for it to serve.
     pub fn launch(&mut self, id: u16) {
         let member = self.member_mut(id);
         assert!(member.server.is_none(), "server {id} runs");
@@ -310,13 +310,13 @@ impl Ensemble {
         member.server = Some(Server::launch(command, member.client_port));
     }
 
-    /// kill -9.
+    /// Kills a server with SIGKILL.
     pub fn kill(&mut self, id: u16) {
         let server = self.take(id);
         server.kill();
     }
 
-    /// Waits until a server has ended by itself; how, and what it said.
+    /// Waits until a server exits by itself, and returns its exit status and log.
     pub fn wait_until_ended(&mut self, id: u16) -> (ExitStatus, String) {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -330,12 +330,12 @@ impl Ensemble {
         }
     }
 
-    /// Makes sure that it does not run, by kill -9 unless it has ended by itself.
+    /// Kills a server unless it has already exited.
     pub fn end(&mut self, id: u16) {
         drop(self.take(id));
     }
 
-    /// SIGTERM; how it ended and how long that took.
+    /// Sends SIGTERM, and returns the exit status and the duration of the shutdown.
     pub fn terminate(&mut self, id: u16) -> (ExitStatus, Duration) {
         let server = self.take(id);
         server.terminate()
@@ -353,14 +353,14 @@ impl Ensemble {
         self.member(id).server.as_ref().expect("the server runs").signal(signal);
     }
 
-    /// What the server starts with from now on, in place of [`Shape::settings`].
+    /// Replaces [`Shape::settings`] for this server's later starts.
     pub fn rewrite_settings(&mut self, id: u16, settings: &str) {
         let old = std::mem::replace(&mut self.member_mut(id).settings, settings.to_owned());
         let text = std::fs::read_to_string(&self.member(id).config).expect("it was written here");
         std::fs::write(&self.member(id).config, text.replacen(&format!("\n{old}\n"), &format!("\n{settings}\n"), 1)).expect("it is ours");
     }
 
-    /// The build that the server starts with from now on.
+    /// Sets the binary for this server's later starts.
     pub fn use_binary(&mut self, id: u16, binary: OsString) {
         self.member_mut(id).binary = binary;
     }
@@ -377,14 +377,14 @@ impl Ensemble {
         member.paused = false;
     }
 
-    /// Everything a server had on disk is gone.
+    /// Deletes the data of a stopped server.
     pub fn wipe(&mut self, id: u16) {
         let member = self.member(id);
         assert!(member.server.is_none(), "server {id} runs");
         remove_contents(&member.data_dir);
     }
 
-    /// How a server that must not start ends: its exit code and what it said.
+    /// Starts a server that is expected to fail, and returns its exit code and log.
     pub fn fails_to_start(&mut self, id: u16) -> (Option<i32>, String) {
         let output = self.member(id).command().output().expect("the server binary starts");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())

@@ -1,5 +1,5 @@
-//! Starts and stops the real binary for tests: a free port, a data directory, kill -9 and SIGTERM by process id.
-//! Refuses to leave anything running: a dropped server is killed.
+//! Runs the server binary for tests: reserves ports, creates data directories, and signals servers by process id.
+//! Dropping a server kills it.
 
 #![allow(dead_code)] // each test binary uses a part of it
 
@@ -25,13 +25,13 @@ pub struct Server {
     pub log: Arc<Mutex<String>>,
 }
 
-/// The line that a server prints once it serves clients and, in an ensemble, its vote counts.
+/// The line that a server prints once it serves clients and, in an ensemble, is admitted.
 pub const SERVING: &str = "serving clients on";
 
 /// Claims a TCP port against other tests, in this process or another, by binding the UDP port with the same number. The claim
 /// also holds while the server is down. Returns false if the port is claimed or in use.
 fn reserve(port: u16) -> bool {
-    /// More than the tests that run at one time use. Older claims are released to save file descriptors.
+    /// Exceeds the ports that concurrent tests use. Older claims are released to save file descriptors.
     const CLAIMS_MAX: usize = 256;
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
     let Ok(claim) = UdpSocket::bind(("127.0.0.1", port)) else { return false };
@@ -66,12 +66,12 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// The program: the one built with this test, or what FALCONER_BIN names.
+/// Returns the path in `FALCONER_BIN`, or else that of the binary built with this test.
 pub fn binary() -> OsString {
     std::env::var_os("FALCONER_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_falconer").into())
 }
 
-/// A command that runs the server on this directory and port.
+/// Returns a command that runs a standalone server with this data directory and client port.
 pub fn command(data_dir: &Path, port: u16) -> Command {
     let mut command = Command::new(binary());
     command.args(["serve", "--shards", "2", "--client-port", &port.to_string()]);
@@ -81,7 +81,7 @@ pub fn command(data_dir: &Path, port: u16) -> Command {
 }
 
 impl Server {
-    /// Starts a server and waits until it says that it serves.
+    /// Starts a server and waits until it serves clients.
     pub fn start(data_dir: &Path, port: u16) -> Server {
         Server::spawn(command(data_dir, port), port)
     }
@@ -92,7 +92,7 @@ impl Server {
         server
     }
 
-    /// Starts it without waiting for anything.
+    /// Starts a server without waiting for it to serve.
     pub fn launch(mut command: Command, port: u16) -> Server {
         let mut child = command.spawn().expect("the server binary starts");
         let log = Arc::new(Mutex::new(String::new()));
@@ -106,7 +106,7 @@ impl Server {
         Server { child, address: format!("127.0.0.1:{port}"), log }
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub fn has_ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("the child can be asked")
     }
@@ -126,9 +126,9 @@ impl Server {
         }
     }
 
-    /// What one that has ended has said, to the last word.
+    /// Returns the complete log. Blocks until the process has closed its standard error.
     pub fn said(self) -> String {
-        // The lines are read on another thread, which lets go of them when there are no more.
+        // The reader thread drops its reference at the end of the output.
         while Arc::strong_count(&self.log) > 1 {
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -139,13 +139,13 @@ impl Server {
         self.child.id()
     }
 
-    /// kill -9.
+    /// Kills the server with SIGKILL and waits for it to exit.
     pub fn kill(mut self) {
         self.child.kill().expect("the server can be killed");
         self.child.wait().expect("it ends");
     }
 
-    /// SIGTERM; returns how it ended and how long that took.
+    /// Sends SIGTERM, and returns the exit status and the duration of the shutdown.
     pub fn terminate(mut self) -> (ExitStatus, Duration) {
         let start = Instant::now();
         self.signal("-TERM");
@@ -177,7 +177,7 @@ where
     }
 }
 
-/// Data directories of tests: on the disk the target folder is on, so that O_DIRECT is tried too.
+/// Creates a data directory under the target directory, whose file system is more likely than /tmp to support `O_DIRECT`.
 pub fn data_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR"))).expect("the target folder is writable")
 }

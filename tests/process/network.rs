@@ -1,6 +1,5 @@
-//! The network between the servers of an ensemble: a proxy for every ordered pair, so that each direction between two
-//! servers can be cut, slowed down or reset while the servers run. Bytes that meet a cut wait, as TCP would have them wait,
-//! and go on in order once it is healed. Refuses to lose or to change a byte: TCP does neither.
+//! The network between the servers of an ensemble: one TCP proxy per ordered pair, so that each direction can be cut, delayed or
+//! reset at run time. Like TCP, it never loses, reorders or changes bytes: data waits at a cut and is delivered when the cut heals.
 
 use socket2::SockRef;
 use std::collections::HashMap;
@@ -11,9 +10,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// Chunks of up to 64 KiB that are on their way in one direction of a connection.
+/// Maximum number of chunks, of up to 64 KiB each, in flight in one direction of a connection.
 const UNDER_WAY: usize = 64;
-/// How often a proxy looks whether it should end.
+/// Interval at which a proxy checks whether it should exit.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Default)]
@@ -22,7 +21,7 @@ struct Condition {
     delay: Duration,
 }
 
-/// One direction between two servers, whoever dialed.
+/// One direction between two servers, regardless of which one dialled.
 #[derive(Default)]
 struct Way {
     condition: Mutex<Condition>,
@@ -35,7 +34,7 @@ impl Way {
         self.changed.notify_all();
     }
 
-    /// Waits until the way is open; false: the connection ended before that.
+    /// Waits until this direction is not cut. Returns false if the connection ends first.
     fn wait_until_open(&self, over: &AtomicBool) -> bool {
         let mut condition = self.condition.lock().unwrap();
         while condition.cut && !over.load(Ordering::Relaxed) {
@@ -49,7 +48,7 @@ impl Way {
     }
 }
 
-/// Two sockets that belong together, and whether they are over.
+/// The two sockets of a proxied connection, and whether it has ended.
 struct Pair {
     between: (u16, u16),
     ends: [TcpStream; 2],
@@ -76,7 +75,7 @@ impl Shared {
             if which(pair.between) {
                 pair.over.store(true, Ordering::Relaxed);
                 for end in &pair.ends {
-                    // The last one to close it resets the connection. It may be closed already.
+                    // With a zero linger time, the last close resets the connection. The socket may already be closed.
                     let _ = SockRef::from(end).set_linger(Some(Duration::ZERO));
                     let _ = end.shutdown(Shutdown::Read);
                 }
@@ -87,14 +86,14 @@ impl Shared {
     }
 }
 
-/// All links of one ensemble. Everything ends with it.
+/// All proxies of one ensemble. Dropping it stops them.
 pub struct Network {
     shared: Arc<Shared>,
     ports: HashMap<(u16, u16), u16>,
 }
 
 impl Network {
-    /// For servers that listen on these loopback ports.
+    /// Starts proxies for servers given as (id, peer port on loopback).
     pub fn new(servers: &[(u16, u16)]) -> Network {
         let shared = Arc::<Shared>::default();
         let mut ports = HashMap::new();
@@ -109,12 +108,12 @@ impl Network {
         Network { shared, ports }
     }
 
-    /// Where `from` finds `to`.
+    /// Returns the proxy port that `from` dials to reach `to`.
     pub fn port(&self, from: u16, to: u16) -> u16 {
         self.ports[&(from, to)]
     }
 
-    /// Nothing gets from one to the other any more.
+    /// Blocks all traffic from `from` to `to`.
     pub fn cut(&self, from: u16, to: u16) {
         self.shared.way(from, to).set(|condition| condition.cut = true);
     }
@@ -127,17 +126,17 @@ impl Network {
         }
     }
 
-    /// Everything arrives so much later.
+    /// Delays all traffic from `from` to `to`.
     pub fn delay(&self, from: u16, to: u16, delay: Duration) {
         self.shared.way(from, to).set(|condition| condition.delay = delay);
     }
 
-    /// Resets every connection between the two.
+    /// Resets every connection between the two servers.
     pub fn reset(&self, one: u16, other: u16) {
         self.shared.end(|between| between == (one, other) || between == (other, one));
     }
 
-    /// No cuts and no delays any more.
+    /// Removes all cuts and delays.
     pub fn heal(&self) {
         self.shared.ways.lock().unwrap().values().for_each(|way| way.set(|condition| *condition = Condition::default()));
     }
@@ -147,14 +146,14 @@ impl Drop for Network {
     fn drop(&mut self) {
         self.shared.over.store(true, Ordering::Relaxed);
         self.shared.end(|_| true);
-        // Wakes those that wait for a connection.
+        // Wakes the threads that are blocked in `accept`.
         for port in self.ports.values() {
             drop(TcpStream::connect((Ipv4Addr::LOCALHOST, *port)));
         }
     }
 }
 
-/// Takes what `from` dials and connects it with `to`.
+/// Accepts connections from `from` and forwards them to `to`.
 fn accept(listener: &TcpListener, (from, to): (u16, u16), target: u16, shared: &Arc<Shared>) {
     while let Ok((dialed, _)) = listener.accept() {
         if shared.over.load(Ordering::Relaxed) {
@@ -165,7 +164,7 @@ fn accept(listener: &TcpListener, (from, to): (u16, u16), target: u16, shared: &
     }
 }
 
-/// A connection is there once its first packets have gone both ways.
+/// Proxies one connection. Like a TCP handshake, this starts only when both directions are open.
 fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shared) {
     let (there, back) = (shared.way(from, to), shared.way(to, from));
     if !there.wait_until_open(&shared.over) || !back.wait_until_open(&shared.over) {
@@ -187,7 +186,7 @@ fn connect(dialed: TcpStream, (from, to): (u16, u16), target: u16, shared: &Shar
     }
 }
 
-/// Reads until the end; an empty chunk is the end.
+/// Reads `source` into `chunks` until it ends. An empty chunk marks the end.
 fn take(mut source: TcpStream, way: &Way, chunks: &SyncSender<(Instant, Vec<u8>)>) {
     let mut buffer = vec![0; 65_536];
     loop {
@@ -205,7 +204,7 @@ fn deliver(mut sink: TcpStream, way: &Way, chunks: &Receiver<(Instant, Vec<u8>)>
             return;
         }
         if chunk.is_empty() {
-            // Whoever reads the other end is told; it may be gone.
+            // Propagates the end of the stream. The receiver may be gone.
             let _ = sink.shutdown(Shutdown::Write);
             return;
         }

@@ -23,7 +23,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Whether the test must run (again). Panics if every attempt missed a bound.
+    /// Returns true if the test must run another attempt. Panics if every attempt missed a bound.
     #[track_caller]
     pub fn next_attempt(&mut self) -> bool {
         if self.attempts > 0 {
