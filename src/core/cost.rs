@@ -72,7 +72,7 @@ fn change_cost(state: &TreeView, session: i64, request: &Request<'_>) -> u64 {
 
 /// Estimates the size of a request's response in the current state, including headers.
 pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usize {
-    /// Headers, a Stat, a path.
+    /// Allowance in bytes for headers, a `Stat` and a path.
     const SMALL: usize = 256;
     const NAME: usize = 40;
     const DATA: usize = 1024;

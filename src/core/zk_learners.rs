@@ -381,7 +381,7 @@ impl ZkLearners {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the parts of a submit")]
+    #[expect(clippy::too_many_arguments, reason = "the fields of a submitted request")]
     fn submit(
         &mut self,
         id: ConnId,

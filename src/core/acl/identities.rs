@@ -98,7 +98,7 @@ fn key(id: &AuthId) -> (&str, &str) {
 const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 
 /// Caches the results for long ACLs during one request, so that a thousand operations on nodes with the same ACL evaluate it once. ACLs are
-/// keyed by memory address: the `State` does not change during a request, and ACLs proposed in a multi live until it ends.
+/// keyed by memory address: the `TreeState` does not change during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
 pub struct AclResultCache {
     long: RefCell<BTreeMap<(usize, i32), bool>>,

@@ -159,7 +159,7 @@ pub fn fix_acl<'a>(
 ) -> Result<Vec<AclRef<'a>>, AclError> {
     let mut fixed: Vec<AclRef<'a>> = Vec::new();
     let mut bytes = 0;
-    // Sorted.
+    // Kept sorted.
     let mut seen: Vec<AclRef<'a>> = Vec::new();
     for (count, entry) in requested.enumerate() {
         if count >= config.acl_entries_max.saturating_mul(DUPLICATE_FACTOR) {

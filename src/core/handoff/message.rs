@@ -51,7 +51,7 @@ impl SessionParams {
     }
 }
 
-/// The details of a local session, attached to its requests: see `node::local`.
+/// The details of a local session, attached to its requests: see `sequencer::local`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalSessionInfo {
     /// The parameters that the session keeps when it is upgraded.
@@ -117,7 +117,7 @@ const LOCAL_BYTES: usize = SessionParams::BYTES + 8;
 /// The identities length that means "no identities in this record".
 const NO_IDENTITIES: u32 = u32::MAX;
 
-/// Bytes of the fixed part of a Submit record.
+/// Size of the fixed part of an encoded `SubmitRequest`.
 const SUBMIT_HEADER: usize = 40;
 
 impl<'a> SubmitRequest<'a> {
@@ -230,7 +230,7 @@ impl<'a> ToSequencer<'a> {
             }
             TOUCH => ToSequencer::Touch { session: u64_at(4) as i64 },
             REPORT => ToSequencer::Report { at_ms: u64_at(4) },
-            kind => panic!("unknown up record {kind}"),
+            kind => panic!("unknown kind {kind} of record for the sequencer"),
         }
     }
 }
@@ -306,7 +306,7 @@ mod tests {
         let bytes = record(sound);
         assert_eq!(SubmitRequest::from_peer(&bytes), Some(sound));
         for len in 0..bytes.len() {
-            assert_eq!(SubmitRequest::from_peer(&bytes[..len]), None, "cut to {len}");
+            assert_eq!(SubmitRequest::from_peer(&bytes[..len]), None, "truncated to {len} bytes");
         }
         let bad = [
             SubmitRequest { body: &[1; 19], ..sound },

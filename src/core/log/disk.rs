@@ -1,7 +1,7 @@
 //! The file abstraction used by startup and background jobs: a flat set of named files, read and written at offsets.
 //!
-//! `runtime::files::FileDisk` implements it on real directories, and `sim::disk::SimDisk` on a simulated disk that loses unsynced writes.
-//! There is no rename, because no file format needs one.
+//! `FileDisk` in the runtime implements it on real directories, and `testing::disk::SimDisk` on a simulated disk that loses unsynced
+//! writes. There is no rename, because no file format needs one.
 
 use std::fmt;
 use std::ops::Deref;

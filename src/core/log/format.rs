@@ -26,7 +26,7 @@ pub struct FormatOptions {
     /// Segment size: a multiple of the block size and at least [`SEGMENT_BYTES_MIN`]. A server needs at least
     /// `segment::SEGMENT_BYTES_SERVING_MIN`, so that the largest transaction fits.
     pub segment_bytes: u64,
-    /// True if the server is a voter from the start: standalone, or part of a new ensemble. See `Promise::member`.
+    /// True if the server is a voter from the start: standalone, or part of a new ensemble. See `EpochPromise::member`.
     pub member: bool,
     /// True if the directory replaces a corrupt one. See `Superblock::after_damage`.
     pub after_damage: bool,

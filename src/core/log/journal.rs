@@ -359,8 +359,8 @@ impl Journal {
     /// Replaces the whole log with a complete, verified snapshot from a peer. One superblock write atomically records the snapshot and
     /// invalidates all existing segments.
     ///
-    /// Nothing can be appended until [`JournalEffect::Installed`], and a write in flight is not reported as durable. The snapshot must not be
-    /// older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
+    /// Nothing can be appended until [`JournalEffect::Installed`], and a write in flight is not reported as durable. The snapshot must not
+    /// be older than what this server knows to be committed. A local snapshot in progress finishes normally and is then discarded.
     pub fn install(&mut self, pointer: SnapshotPointer, out: &mut Vec<JournalEffect>) {
         if self.failed {
             return;

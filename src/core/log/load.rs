@@ -62,7 +62,7 @@ impl RecoveredLog {
             Some(batch.into_buffer())
         };
         replay.run(self, disk, self.first_segment, take, |done| progress(snapshot_bytes + done, total))?;
-        assert!(until < self.tail.zxid || replay.reached == self.tail.zxid, "replay ends where recovery said the log ends");
+        assert!(until < self.tail.zxid || replay.reached == self.tail.zxid, "replay must end at the recovered tail of the log");
         progress(total, total);
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! and so on. The fetched batches are byte-identical to the originals, so all earlier promises and acknowledgements remain valid.
 //!
 //! ```text
-//! startup -> corruption -> `open` returns a Hole, loads nothing -> fetch each Missing batch from peers -> `fill` -> startup
+//! startup -> corruption -> `open` returns a CorruptRange, loads nothing -> fetch each MissingBatch from peers -> `fill` -> startup
 //! ```
 //! Corruption whose contents the hash chain does not identify is not repaired here.
 
@@ -88,8 +88,8 @@ impl fmt::Display for CorruptRange {
     }
 }
 
-/// Like [`open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a [`CorruptRange`] and no
-/// history.
+/// Like [`open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a [`CorruptRange`]
+/// and no history.
 pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
     match open_as(disk, is_new, settled) {
         Err(RecoveryError::Corrupt(damage)) => match scan_for_repair(disk, &damage)? {

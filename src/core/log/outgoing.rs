@@ -22,8 +22,8 @@ struct SnapshotTransfer {
 }
 
 impl OutgoingSnapshots {
-    /// Fills `buf` with the snapshot's bytes from `offset` on and returns their number, or 0 at the end. [`SnapshotFileError::Missing`] means
-    /// that a newer snapshot has replaced this one. Any other error means that the disk is unreliable.
+    /// Fills `buf` with the snapshot's bytes from `offset` on and returns their number, or 0 at the end. [`SnapshotFileError::Missing`]
+    /// means that a newer snapshot has replaced this one. Any other error means that the disk is unreliable.
     pub fn read<D: Disk>(
         &mut self,
         disk: &D,

@@ -129,13 +129,13 @@ impl LogSegment {
 pub(super) enum ScanEnd {
     /// The next segment continues from here. Any later frames in this segment were truncated.
     Continued,
-    /// Zeros, or the end of the file.
+    /// Zeros or the end of the file follow.
     Clean,
     /// A frame of an earlier generation.
     Stale,
     /// A frame of this generation whose body fails its checksum.
     Torn,
-    /// Anything else.
+    /// Unrecognized bytes follow.
     Garbage,
 }
 

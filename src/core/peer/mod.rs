@@ -2,8 +2,8 @@
 //! docs/internals/peer-protocol.md describes the wire format and the threat model.
 //!
 //! ```text
-//! connection ── Handshake ──> Seal for each direction
-//! bytes ──> Receiver ──> Frame: fields, and a batch in the buffer that the log will write
+//! connection ── PeerHandshake ──> a FrameMac for each direction
+//! bytes ──> FrameReceiver ──> PeerFrame: fields, and a batch in the buffer that the log will write
 //! ```
 //! There is no socket, clock or randomness here; nonces are inputs. Messages are opaque to this module. TLS encrypts them if the servers
 //! have a peer secret or certificates.

@@ -93,7 +93,11 @@ fn an_older_release_is_let_in_until_the_ensemble_has_gone_over() {
     let older = |server| PeerHello { reads: 1, ..us(server) };
     let gone_over = |server| PeerHello { uses: 2, ..us(server) };
     assert_eq!(shake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
-    assert_eq!(shake(gone_over(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(gone_over(2)))], "it has not heard of it yet");
+    assert_eq!(
+        shake(gone_over(2), 1, secret(), us(1), secret()),
+        [Some(Ok(us(1))), Some(Ok(gone_over(2)))],
+        "the peer does not know the new version yet"
+    );
     let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
     let too_old = Some(Err(HandshakeRefusal::TooOld { reads: 1, uses: 2 }));
     assert_eq!(shake(older(2), 1, secret(), gone_over(1), secret()), [told, too_old]);

@@ -22,7 +22,7 @@ pub struct BackupSource {
     pub position: LogPosition,
     pub cluster: u128,
     pub log: LogReaderMap,
-    /// Where the log begins.
+    /// The position just before the start of the log.
     pub log_base: LogPosition,
     /// The zxid of the current snapshot on disk.
     pub snapshot_zxid: Option<Zxid>,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! stored, verified ──> Journal switches ──> every core closes its clients ─┐
-//!                              └──> its State is loaded ───────────────────┴──> every core swaps ──> the sequencer resumes
+//!                              └──> its tree is loaded ────────────────────┴──> every core swaps ──> the sequencer resumes
 //! ```
 //! Nothing is published between the switch and the last swap, so no client sees two histories. The snapshot is loaded on a background
 //! thread, because the pipeline must keep sending heartbeats.

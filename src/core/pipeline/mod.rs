@@ -77,7 +77,7 @@ pub enum ShardMessage {
         shard: u16,
         message: FromSequencer,
     },
-    /// For every core.
+    /// A committed batch, sent to every shard.
     Batch(Arc<CommittedBatch>),
 }
 

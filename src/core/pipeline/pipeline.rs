@@ -1,4 +1,5 @@
-//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the `State`.
+//! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the
+//! `TreeState`.
 //!
 //! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::written`] for each completed log write,
 //! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
@@ -38,7 +39,7 @@ pub struct PipelineConfig {
     pub alone: bool,
     /// Interval between session expiry checks.
     pub tick_ms: u64,
-    /// A secret for [`crate::tree::State::with_seed`].
+    /// A secret for [`crate::tree::TreeState::with_seed`].
     pub hash_seed: u64,
     /// Number of changed nodes from which a batch is applied on a background thread, which then also validates large requests. `None` if
     /// this core has no clients to delay.

@@ -1,7 +1,7 @@
 //! Applies a committed transaction that replaces the whole tree ([`crate::tree::replacement`]).
 //!
-//! A background thread builds the new `TreeState`. Meanwhile clients read the old tree and later batches wait. One batch both closes the old
-//! tree's clients and switches the view, so none of them sees the new tree.
+//! A background thread builds the new `TreeState`. Meanwhile clients read the old tree and later batches wait. One batch both closes the
+//! old tree's clients and switches the view, so none of them sees the new tree.
 
 use super::Pipeline;
 use super::work::BackgroundTask;

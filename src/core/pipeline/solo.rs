@@ -96,7 +96,7 @@ impl SoloSubmitQueue {
     }
 }
 
-/// There are no other servers.
+/// Inputs of a standalone server, which has no peers.
 impl PipelineInputs for &mut [SoloSubmitQueue] {
     fn next_news(&mut self) -> Option<PeerEvent> {
         None

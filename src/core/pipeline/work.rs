@@ -1,8 +1,8 @@
 //! Blocking work for background threads: journal jobs, writing and loading snapshots, and reading old batches and snapshot chunks for
 //! peers.
 //!
-//! A [`LaneWorker`] runs the tasks of one [`TaskLane`] in order and reports each result as a [`TaskResult`]. The pipeline decides what to run. Evidence
-//! of an unreliable disk is fatal.
+//! A [`LaneWorker`] runs the tasks of one [`TaskLane`] in order and reports each result as a [`TaskResult`]. The pipeline decides what to
+//! run. Evidence of an unreliable disk is fatal.
 
 use super::apply::{LargeBatch, ValidationTask};
 use super::load::{LoadError, load_snapshot};

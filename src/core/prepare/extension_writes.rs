@@ -1,4 +1,4 @@
-//! Validation of the extensions that are transactions, against the `State` plus the overlay and in Keeper's order of checks.
+//! Validation of the extensions that are transactions, against the `TreeState` plus the overlay and in Keeper's order of checks.
 //!
 //! A recursive removal needs exactly the permissions that the individual deletes would need.
 
@@ -109,7 +109,7 @@ impl Preparer {
         if known >= nodes_max + 2 * self.overlay.len() {
             return Err(Code::NOT_EMPTY);
         }
-        // The nodes' weight in excess of 1 each. That of nodes in the `State` counts until their deletion is applied.
+        // The nodes' weight in excess of 1 each. That of nodes in the `TreeState` counts until their deletion is applied.
         let proposed = self.overlay.subtree(top);
         let new = proposed.iter().filter(|path| paths::weight(path) > 1 && asker.state.find(path).is_none());
         let surplus = known_weight.saturating_sub(known) + new.map(|path| paths::weight(path) as usize - 1).sum::<usize>();
@@ -142,7 +142,7 @@ impl Preparer {
         Ok(nodes + surplus)
     }
 
-    /// Visits the nodes of the `State` at or below `top` that have no proposed change. Leaves are skipped unless quotas are enforced.
+    /// Visits the nodes of the `TreeState` at or below `top` that have no proposed change. Leaves are skipped unless quotas are enforced.
     /// `visit` returns whether to descend.
     fn for_each_unchanged(&self, asker: &RequestContext<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
         let with_leaves = self.enforces_quotas(asker);

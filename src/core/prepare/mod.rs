@@ -156,7 +156,7 @@ impl PlannedChange<'_> {
 /// The outcome of validating a write.
 pub enum PrepareOutcome<'r> {
     Change(Result<PlannedChange<'r>, Code>),
-    /// Err carries one code per operation.
+    /// On failure, carries one error code per operation.
     Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
 }
 
@@ -252,7 +252,7 @@ impl Preparer {
 
     /// Whether the client is an operator according to the root ACL as proposed so far.
     pub(crate) fn is_owner(&self, asker: &RequestContext<'_>) -> bool {
-        let root = self.view(asker, paths::ROOT).expect("it is always there");
+        let root = self.view(asker, paths::ROOT).expect("a system node always exists");
         acl::is_owner(root.acl.list(asker.state), asker.ids)
     }
 

@@ -1,5 +1,5 @@
-//! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`. An entry stays until the `TreeState` has applied
-//! its transaction.
+//! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`. An entry stays until the `TreeState` has
+//! applied its transaction.
 
 use super::removals::BulkRemovals;
 use crate::id_map::IdMap;
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub enum AclView {
     /// An entry of the `TreeState`'s ACL table.
     Interned(AclId),
-    /// Proposed with the node or by a setACL.
+    /// An ACL proposed by a create or a setACL.
     Proposed(Arc<[Acl]>),
 }
 
@@ -48,7 +48,7 @@ pub struct NodeView {
     pub owner: i64,
     /// Milliseconds since the Unix epoch.
     pub mtime_ms: i64,
-    /// Bytes of data.
+    /// Size of the node's data.
     pub data_bytes: usize,
     pub acl: AclView,
 }

@@ -121,7 +121,7 @@ impl QuotaEnforcer {
     /// Rolls back the proposals made since `begin`.
     pub fn take_back(&mut self) {
         while self.order.len() > self.mark {
-            let (_, top, growth) = self.order.pop_back().expect("longer than the mark");
+            let (_, top, growth) = self.order.pop_back().expect("the queue is longer than the mark");
             self.subtract_pending(top, growth);
         }
     }

@@ -1,7 +1,7 @@
 //! Proposed bulk removals: subtrees, and sessions with their ephemeral nodes.
 //!
 //! Each is one record instead of one overlay entry per node, which avoids adding and removing up to a hundred thousand entries. The records
-//! apply to the nodes of the `State`; the overlay's own entries take precedence.
+//! apply to the nodes of the `TreeState`; the overlay's own entries take precedence.
 
 use crate::id_map::IdMap;
 use falconer_wire::zxid::Zxid;
@@ -11,7 +11,7 @@ use std::ops::Bound::{Included, Unbounded};
 #[derive(Clone, Copy)]
 struct SubtreeRemoval {
     zxid: Zxid,
-    /// Upper bound on the subtree's nodes in the `State`.
+    /// Upper bound on the subtree's nodes in the `TreeState`.
     nodes: usize,
 }
 
@@ -27,7 +27,7 @@ pub struct BulkRemovals {
 }
 
 impl BulkRemovals {
-    /// Records the removal of everything below `top`. `nodes`: its size in the `State`.
+    /// Records the removal of everything below `top`. `nodes`: its size in the `TreeState`.
     pub fn remove_below(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         if self.cover(top) {
             return;
@@ -66,7 +66,7 @@ impl BulkRemovals {
         !self.sessions.is_empty() && self.sessions.contains_key(&owner)
     }
 
-    /// Returns an upper bound on the nodes of the `State` in removed subtrees.
+    /// Returns an upper bound on the nodes of the `TreeState` in removed subtrees.
     pub fn nodes(&self) -> usize {
         self.nodes
     }
@@ -88,7 +88,7 @@ impl BulkRemovals {
         }
     }
 
-    /// Drops the removals up to `zxid`, which the `State` has applied.
+    /// Drops the removals up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
         if !self.subtrees.is_empty() {
             self.subtrees.retain(|_, removal| removal.zxid > zxid);

@@ -31,7 +31,7 @@ pub struct MembersConfig {
     pub configured: Option<Members>,
     /// The membership in this server's log or snapshot. Takes precedence over `configured`.
     pub known: Option<Members>,
-    /// `reconfigEnabled`.
+    /// Whether reconfig is allowed (`reconfigEnabled`).
     pub may_change: bool,
 }
 

@@ -104,7 +104,7 @@ impl ShardAuditLog {
             return self.line(&format!("{}\toperation=multiOperation", asked.client_fields), None, "", result);
         }
         for (index, AuditedChange { operation, path, extra_fields: more }) in asked.parts.iter().enumerate() {
-            // A sequential node has the name that it was given.
+            // Log a sequential node under its generated name.
             let path = match changes.and_then(|changes| changes.get(index)) {
                 Some(ArchivedChange::Create { path, .. }) => path,
                 Some(ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped) => continue,

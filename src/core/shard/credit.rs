@@ -29,7 +29,7 @@ impl CreditPool {
     }
 }
 
-/// One shard's account.
+/// The credit account of one shard.
 #[derive(Default)]
 pub(super) struct CreditAccount {
     pool: Arc<CreditPool>,

@@ -14,7 +14,7 @@ const DISMISSAL_MS: usize = 700;
 #[derive(Clone, Copy)]
 pub(super) struct ShardShutdown {
     since_ms: u64,
-    /// Connections in slots below this one are dismissed.
+    /// Connections in slots below this index have been dismissed.
     slots: usize,
 }
 

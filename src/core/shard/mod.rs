@@ -77,10 +77,10 @@ pub struct ShardConfig {
     pub auth: AuthConfig,
     pub session_timeout_ms_min: i32,
     pub session_timeout_ms_max: i32,
-    /// Connections from one address, 0 for no limit; loopback may be exempt.
+    /// Maximum connections from one address; 0 for no limit. Loopback may be exempt.
     pub connections_per_address_max: usize,
     pub loopback_exempt: bool,
-    /// Connections of the whole server, 0 for no limit.
+    /// Maximum connections to the whole server; 0 for no limit.
     pub connections_max: usize,
     pub bounds: ShardLimits,
     /// A child list or multiRead that costs more than this is served by another thread.
@@ -150,7 +150,7 @@ pub struct ConnectionCounts {
 /// An action that the event loop must perform for a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShardAction {
-    /// There is output to take and send.
+    /// The connection has output to send.
     Flush(ConnId),
     /// Send the remaining output, close the socket and call `closed`.
     Close(ConnId),
@@ -164,7 +164,7 @@ pub enum ShardAction {
     Kerberos(ConnId),
 }
 
-/// A response waiting for earlier transactions to be applied: see [`Down::SequencerResponse`].
+/// A response waiting for earlier transactions to be applied: see `FromSequencer::Answer`.
 struct DeferredResponse {
     conn: ConnId,
     sequence: u32,

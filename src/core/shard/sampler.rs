@@ -85,7 +85,7 @@ impl SlowestRequests {
 pub struct RequestSampler {
     /// The sampling interval, in work. A more expensive request is always sampled, with weight 1.
     interval: u64,
-    /// Work until the next sample.
+    /// Work units left until the next sample.
     left: i64,
     random: u32,
     samples: Vec<RequestSample>,

@@ -28,7 +28,7 @@ pub(super) const OVERDUE_MAX: u64 = 8;
 pub(super) enum WaitReason {
     /// Until the next loop iteration, or until there is capacity.
     Iteration,
-    /// Until this time, in ms.
+    /// Waits until this time, in ms.
     Until(u64),
     /// Until fewer handshakes are in the pipeline. Resumed sessions go before new ones.
     Handshake { is_new: bool },

@@ -14,15 +14,15 @@ const SECTOR: usize = 512;
 /// A fault injected into one disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskFault {
-    /// The power goes during the operation: it may have happened in part, and nothing works until [`SimDisk::power_on`].
+    /// Power is lost during the operation, which may take effect in part. All operations fail until [`SimDisk::power_on`].
     PowerCut,
-    /// The process dies during the operation, which happens. Nothing works until [`SimDisk::restart`]; the next process
-    /// sees what is volatile, a later power cut may still lose it.
+    /// The process dies during the operation, which takes effect. All operations fail until [`SimDisk::restart`]. The next process sees
+    /// unsynced writes, but a later power cut may still lose them.
     Kill,
-    /// The operation fails with this error after a part of a write has been done. Volatile writes of a file whose sync
-    /// failed are forgotten, and later syncs of them say nothing (as Linux does).
+    /// The operation fails with this error, after a partial write. As on Linux, a failed fsync discards the file's unsynced writes, and
+    /// later fsyncs report no error.
     Error(Errno),
-    /// The operation and all that allocate after it fail with ENOSPC, until [`SimDisk::free_space`].
+    /// The operation and all later ones that allocate space fail with ENOSPC, until [`SimDisk::free_space`].
     Full,
 }
 
@@ -41,7 +41,7 @@ struct Inode {
     /// The contents visible to reads.
     current: Vec<u8>,
     volatile: Vec<VolatileOp>,
-    /// By block: the operation that wrote it last.
+    /// For each block, the number of the operation that last wrote it.
     written: Vec<u64>,
 }
 
@@ -87,12 +87,12 @@ struct SimDiskState {
     fault: Option<(u64, DiskFault)>,
     off: bool,
     full: bool,
-    /// Reads until one fails.
+    /// Number of reads that succeed before one fails.
     read_fails_in: Option<u64>,
     dice: SimRng,
 }
 
-/// One server's disk. Handles are numbers, so that a test may keep them across a power cut only by mistake.
+/// A simulated disk of one server. File handles are plain numbers and must not be used after a power cut.
 pub struct SimDisk(RefCell<SimDiskState>);
 
 /// An open file of a [`SimDisk`].
@@ -199,7 +199,7 @@ impl SimDisk {
         }))
     }
 
-    /// An independent copy, volatile operations included.
+    /// Returns an independent copy, including unsynced operations.
     pub fn fork(&self) -> SimDisk {
         SimDisk(RefCell::new(self.0.borrow().clone()))
     }
@@ -209,12 +209,12 @@ impl SimDisk {
         self.0.borrow().ops
     }
 
-    /// `fault` strikes the operation that makes [`SimDisk::ops`] equal `at`. One fault at a time.
+    /// Injects `fault` into the operation that makes [`SimDisk::ops`] equal `at`. Only one fault can be pending.
     pub fn strike(&self, at: u64, fault: DiskFault) {
         self.0.borrow_mut().fault = Some((at, fault));
     }
 
-    /// The read after `reads` others fails, once.
+    /// Makes one read fail, after `reads` successful ones.
     pub fn strike_read(&self, reads: u64) {
         self.0.borrow_mut().read_fails_in = Some(reads);
     }
@@ -238,7 +238,7 @@ impl SimDisk {
         inner.power_on();
     }
 
-    /// As [`SimDisk::power_on`], but everything that was being written is garbage.
+    /// Like [`SimDisk::power_on`], but all unsynced writes turn into garbage.
     pub fn power_on_worst(&self) {
         let mut inner = self.0.borrow_mut();
         for inode in 0..inner.inodes.len() {
@@ -301,7 +301,7 @@ impl SimDisk {
         inner.inodes[inode].current.truncate(len as usize);
     }
 
-    /// When the block at `offset` was written, as [`SimDisk::ops`] counts; 0: never.
+    /// Returns the number ([`SimDisk::ops`]) of the operation that last wrote the block at `offset`, or 0 if none did.
     pub fn written(&self, name: &str, offset: u64) -> u64 {
         let inner = self.0.borrow();
         inner.inodes[inner.names[name]].written.get(offset as usize / BLOCK_BYTES).copied().unwrap_or(0)

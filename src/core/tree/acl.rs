@@ -1,4 +1,4 @@
-//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only within its `State`.
+//! Interned ACLs. Each distinct ACL is stored once and identified by a small id that is valid only within its `TreeState`.
 //!
 //! An unreferenced ACL stays readable at least until the next transaction, because watch events for a deleted node are filtered by its ACL.
 //! Permissions are checked where requests are prepared and served, not here.
@@ -9,7 +9,7 @@ use falconer_wire::record::Acl;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Identifies an interned ACL within one `State`.
+/// Identifies an interned ACL within one `TreeState`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct AclId(pub u32);
 
@@ -58,7 +58,7 @@ impl AclLists {
         self.listed(id.0).list.clone()
     }
 
-    /// Returns a hash of the ACL's content that is the same in every `State`.
+    /// Returns a hash of the ACL's content that is the same in every `TreeState`.
     pub(super) fn hash(&self, id: AclId) -> u64 {
         self.listed(id.0).hash
     }

@@ -1,14 +1,14 @@
 //! The replicated state as of one zxid: znodes, ACLs, sessions, and the index of nodes to reap.
 //!
-//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that any thread can read. The state is a function of
-//! the history, so servers that applied the same transactions give the same responses. [`TreeView::digest`] verifies this.
+//! [`TreeState::apply`] advances the state. A [`TreeView`] is an immutable published version that any thread can read. The state is a
+//! function of the history, so servers that applied the same transactions give the same responses. [`TreeView::digest`] verifies this.
 //!
 //! ```text
-//! View ── Root ── Nodes ── Trie: keyed hash of the path -> block: stat, name, data
-//!  │       │        └───── Table: records of parents and owned nodes ── Ordered: names of the children
-//!  │       └──── Sessions ── Ordered: id -> record ── Ordered: numbers of ephemeral nodes
+//! TreeView ── TreeRoot ── NodeStore ── Trie: keyed hash of the path -> block: stat, name, data
+//!  │           │           └────────── RecordTable: records of parents and owned nodes ── HeapBTree: names of the children
+//!  │           └───────── SessionStore ── HeapBTree: id -> record ── HeapBTree: numbers of ephemeral nodes
 //!  └── AclLists           nodes and sessions live in the Heap; versions share unchanged blocks
-//! State = newest View + writer-only indexes: AclTable, ReapIndex, Quotas
+//! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex, Quotas
 //! ```
 //! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all decisions, and an inconsistent change is
 //! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
@@ -93,8 +93,8 @@ impl TreeState {
         TreeState::with_seed(with_digest, 0)
     }
 
-    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect any
-    /// result.
+    /// Like [`TreeState::new`], with a secret random `seed` that prevents clients from choosing colliding paths. The seed does not affect
+    /// any result.
     pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
         let mut state = TreeState::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);

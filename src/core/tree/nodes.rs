@@ -20,7 +20,7 @@ use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The number of `/`.
+/// The node number of `/`.
 pub(super) const ROOT: u32 = 0;
 /// The number of a node that has no record.
 pub(super) const NONE: u32 = u32::MAX;

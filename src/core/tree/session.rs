@@ -9,7 +9,7 @@ use falconer_wire::txn::{ArchivedOrigin, Origin};
 
 const WORDS: usize = 8;
 
-/// One session.
+/// The replicated state of one session.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionRecord {
     /// The negotiated timeout.

@@ -154,7 +154,7 @@ pub fn encode_session(out: &mut Vec<u8>, id: i64, session: &SessionRecord) {
     });
 }
 
-/// Appends the last record: the node and session counts, and [`super::View::digest`] if it is known.
+/// Appends the last record: the node and session counts, and [`super::TreeView::digest`] if it is known.
 pub fn encode_end(out: &mut Vec<u8>, nodes: u64, sessions: u64, digest: Option<u128>) {
     record(out, END, |out| {
         put_u64(out, nodes);

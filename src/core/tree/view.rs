@@ -1,5 +1,5 @@
-//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`TreeView`] is immutable and can be read on any
-//! thread.
+//! Read-only access to the tree as of one zxid: nodes, sessions, ACLs and counts. A published [`TreeView`] is immutable and can be read on
+//! any thread.
 
 use super::acl::AclLists;
 use super::heap::{HeapHandle, HeapReader};
@@ -38,7 +38,7 @@ pub struct TreeView {
     pub(super) root: TreeRoot,
 }
 
-/// One znode.
+/// A reference to a znode in a [`TreeView`].
 #[derive(Clone, Copy)]
 pub struct NodeRef<'a> {
     view: &'a TreeView,

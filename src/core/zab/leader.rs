@@ -206,7 +206,7 @@ impl Zab {
     /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server was still the leader at some time after
     /// this call.
     pub fn barrier(&mut self) -> u64 {
-        let leader = self.leader().expect("only a leader is asked for barriers");
+        let leader = self.leader().expect("only a leader starts a leadership check");
         leader.beat_wanted = true;
         leader.round + 1
     }

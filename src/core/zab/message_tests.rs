@@ -71,11 +71,11 @@ fn short_and_long_frames_are_refused() {
             PeerMessage::SnapshotChunk { .. } | PeerMessage::Append { .. } | PeerMessage::Forward { .. } | PeerMessage::Lends(..)
         );
         for len in 4..bytes.len() - if open_ended { 11 } else { 0 } {
-            assert!(PeerMessage::decode(&bytes[4..len]).is_err(), "{message:?} cut to {len}");
+            assert!(PeerMessage::decode(&bytes[4..len]).is_err(), "{message:?} truncated to {len} bytes");
             assert_eq!(frame_len(&bytes[..len]), Ok(None));
         }
         bytes.push(0);
-        assert!(open_ended || PeerMessage::decode(&bytes[4..]).is_err(), "{message:?} and a byte");
+        assert!(open_ended || PeerMessage::decode(&bytes[4..]).is_err(), "{message:?} with a trailing byte");
     }
 }
 

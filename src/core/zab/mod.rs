@@ -276,7 +276,7 @@ pub struct Zab {
 impl Zab {
     pub fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> Zab {
         let last = start.positions.last();
-        assert!(last.zxid.epoch() <= start.promise.epoch, "a history never goes beyond the promise");
+        assert!(last.zxid.epoch() <= start.promise.epoch, "the log's epoch must not exceed the promised epoch");
         let role = match start.hole {
             Some(hole) => ZabRole::Mending(Box::new(LogRepair::new(hole, now_ms))),
             None => ZabRole::Looking(LookingState::new(now_ms)),
@@ -548,7 +548,7 @@ impl Zab {
     /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when leadership was lost.
     pub fn forget_from(&mut self, first_zxid: Zxid) {
         let to = self.positions.before(first_zxid);
-        assert!(to.zxid >= self.committed && to.zxid >= self.durable.zxid, "what is committed or durable is not forgotten");
+        assert!(to.zxid >= self.committed && to.zxid >= self.durable.zxid, "committed or durable batches must not be discarded");
         self.forget_after(to);
         self.send_ack_epoch();
     }
@@ -567,7 +567,7 @@ impl Zab {
     /// Reports that the log is durable up to `position`.
     pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
         self.now_ms = now_ms;
-        assert!(self.positions.has(position), "the log confirms what it was given");
+        assert!(self.positions.has(position), "a durable position must have been appended");
         self.durable = position;
         while let Some((_, _, bytes)) = self.unconfirmed.pop_front_if(|(zxid, ..)| *zxid <= position.zxid) {
             self.unconfirmed_bytes -= bytes;

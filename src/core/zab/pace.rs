@@ -48,8 +48,8 @@ mod tests {
     fn who_is_always_a_little_late_keeps_up() {
         assert_eq!(keeps_up_at(0, 1, 5), Some(5));
         assert!(keeps_up_at(10_000, 3, 5).is_some_and(|ms| (4000..6000).contains(&ms)));
-        assert_eq!(keeps_up_at(0, 1, 2000), None, "two seconds late are too late");
-        assert_eq!(keeps_up_at(1000, 1, 5), None, "it never gets nearer");
+        assert_eq!(keeps_up_at(0, 1, 2000), None, "a lag of two seconds is too much");
+        assert_eq!(keeps_up_at(1000, 1, 5), None, "the learner never closes the gap");
     }
 
     #[test]

@@ -15,7 +15,7 @@ impl Positions {
     pub fn new(ends: impl IntoIterator<Item = LogPosition>) -> Positions {
         let ends: VecDeque<LogPosition> = ends.into_iter().collect();
         assert!(!ends.is_empty(), "a log has a base");
-        assert!(ends.iter().zip(ends.iter().skip(1)).all(|(a, b)| a.zxid < b.zxid), "batch ends rise");
+        assert!(ends.iter().zip(ends.iter().skip(1)).all(|(a, b)| a.zxid < b.zxid), "zxids of batch ends must increase");
         Positions { ends }
     }
 
@@ -28,7 +28,7 @@ impl Positions {
     }
 
     pub fn push(&mut self, end: LogPosition) {
-        assert!(end.zxid > self.last().zxid, "batch ends rise");
+        assert!(end.zxid > self.last().zxid, "zxids of batch ends must increase");
         self.ends.push_back(end);
     }
 
@@ -70,7 +70,7 @@ impl Positions {
 
     /// Removes the entries after `to`, which must be present.
     pub fn truncate(&mut self, to: LogPosition) {
-        assert!(self.has(to), "a log is cut at a batch end that it has");
+        assert!(self.has(to), "the truncation point must be a batch end in the log");
         let keep = self.ends.partition_point(|p| p.zxid <= to.zxid);
         self.ends.truncate(keep);
     }

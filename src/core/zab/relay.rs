@@ -310,8 +310,8 @@ mod tests {
     #[test]
     fn who_has_nobody_to_feed_it_goes_to_the_leader() {
         assert_eq!(source_of(4, &[4, 5], &[], &[], 8), None);
-        assert_eq!(source_of(5, &[4, 5], &[], &[4], 8), Some(4), "one at the leader is enough");
-        assert_eq!(source_of(4, &[4, 5], &[], &[5], 8), None, "that one is behind us");
-        assert_eq!(source_of(4, &[], &[2, 3], &[], 8), Some(2), "nobody has listed it");
+        assert_eq!(source_of(5, &[4, 5], &[], &[4], 8), Some(4), "only one observer replicates from the leader");
+        assert_eq!(source_of(4, &[4, 5], &[], &[5], 8), None, "a relay with a higher id is never used");
+        assert_eq!(source_of(4, &[], &[2, 3], &[], 8), Some(2), "an unlisted observer gets a relay too");
     }
 }

@@ -144,20 +144,20 @@ impl ZabTestNet {
                     self.zab(one).peer_up(other, version::NEWEST, now_ms);
                 }
             }
-            ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => panic!("there are no snapshots here"),
-            ZabEffect::SetAside => panic!("the disk of server {id} has lost something"),
+            ZabEffect::ReadSnapshot { .. } | ZabEffect::WriteSnapshot { .. } => panic!("these tests use no snapshots"),
+            ZabEffect::SetAside => panic!("server {id} must not quarantine its disk"),
             ZabEffect::Remember(_) => {}
-            ZabEffect::Find { .. } | ZabEffect::Fill { .. } => panic!("no log is damaged"),
+            ZabEffect::Find { .. } | ZabEffect::Fill { .. } => panic!("these tests have no corrupt logs"),
         }
     }
 
-    /// The leader logs one transaction.
+    /// Makes the leader propose one transaction.
     fn propose(&mut self, leader: u16, zxid: Zxid) {
         let op = if zxid.counter() == 0 { Op::NewEpoch { leader: 1 } } else { Op::Error { code: Code::SYSTEM_ERROR } };
         self.propose_op(leader, zxid, op);
     }
 
-    /// The leader proposes other voters.
+    /// Makes the leader propose a membership with these voters.
     fn propose_voters(&mut self, leader: u16, zxid: Zxid, voters: &[u16]) {
         let lines: Vec<String> = voters.iter().map(|server| format!("server.{server}=s{server}:1:2")).collect();
         self.propose_op(leader, zxid, Op::Members { text: &lines.join("\n") });
@@ -222,7 +222,7 @@ fn a_change_of_voters_takes_a_quorum_of_both_lists() {
     net.stuck = others.clone();
     net.propose_voters(leader, first.next(), &[leader]);
     net.settle();
-    assert_eq!(net.zab(leader).committed(), first, "the new voter alone is not enough");
+    assert_eq!(net.zab(leader).committed(), first, "the new voter alone is not a quorum");
     assert!(net.zab(leader).changes_members());
     net.stuck.pop_first();
     net.settle();
@@ -268,7 +268,7 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
     net.wait(300);
     net.cut = BTreeSet::from([leader, stays]);
     net.wait(2000);
-    assert_eq!(net.leader().map(|(leader, _)| leader), Some(4), "the one that was away votes for an observer that it knows");
+    assert_eq!(net.leader().map(|(leader, _)| leader), Some(4), "the returning server votes for a server that it knows as an observer");
 }
 
 #[test]
@@ -285,12 +285,12 @@ fn the_longer_log_leads_and_the_other_is_cut() {
     net.servers.get_mut(&1).unwrap().log = vec![Arc::new(copy(&first)), Arc::new(copy(&second))];
     net.cut = BTreeSet::from([3]);
     net.wait(2000);
-    assert_eq!(net.leader().unwrap().0, 1, "it has what server 2 lacks");
-    assert!(net.servers[&1].fed > 0, "what is not in memory comes from the log");
+    assert_eq!(net.leader().unwrap().0, 1, "the server with the longer log leads");
+    assert!(net.servers[&1].fed > 0, "batches that are not in memory are read from the log");
     net.cut.clear();
     net.wait(2000);
     let (leader, _) = net.leader().unwrap();
-    assert_ne!(leader, 3, "an epoch that nobody else has is not enough");
+    assert_ne!(leader, 3, "an epoch that no other server has must not win the election");
     assert_eq!(net.servers[&3].truncated, [first.position()]);
     assert_eq!(net.zab(3).committed(), net.zab(leader).committed());
 }
@@ -358,7 +358,7 @@ fn a_leader_catches_up_with_whoever_has_promised_more() {
         net.zab(leader).receive(4, refusal, now_ms);
         net.zab(leader).wants_renewal()
     };
-    assert!(!refuse(epoch + 1000), "it has no vote, and has had none for so many elections");
+    assert!(!refuse(epoch + 1000), "a non-voter's promise far ahead of the epoch is ignored");
     assert!(refuse(epoch + 1));
     net.zab(leader).renew(now_ms);
     net.wait(500);
@@ -376,7 +376,7 @@ fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
         let mut net = ZabTestNet::new(3, 0, |id| new(id <= said_to));
         net.cut = BTreeSet::from([3]);
         net.wait(2000);
-        assert_eq!(net.leader().is_some(), said_to >= 2, "{said_to} of the three know");
+        assert_eq!(net.leader().is_some(), said_to >= 2, "{said_to} of three servers were told to bootstrap");
         net.cut.clear();
         net.wait(2000);
         assert!(net.leader().is_some() && net.servers.values().all(|server| server.published.last() >= Some(&Zxid::begin(1))));
@@ -389,7 +389,11 @@ fn an_operator_says_who_leads() {
     net.wait(500);
     for server in [2, 4, 1] {
         let (old, epoch) = net.leader().unwrap();
-        assert_eq!([6, 9].map(|who| net.zab(old).hand_over(who)), [TransferOutcome::Unable; 2], "an observer and a stranger");
+        assert_eq!(
+            [6, 9].map(|who| net.zab(old).hand_over(who)),
+            [TransferOutcome::Unable; 2],
+            "an observer and an unknown server cannot lead"
+        );
         assert_eq!(net.zab(old).hand_over(server), TransferOutcome::Begun);
         assert!(net.zab(old).is_yielding());
         net.wait(20);
@@ -456,11 +460,14 @@ fn a_newer_version_is_used_once_everybody_reads_it() {
         net.wait(1000);
         assert_eq!(versions(&net), expected, "with server {upgraded}; observers count, too");
     }
-    assert!(net.leader().is_some_and(|(now, later)| now == leader && later > epoch), "no election, but another epoch");
+    assert!(net.leader().is_some_and(|(now, later)| now == leader && later > epoch), "the epoch is renewed without an election");
     net.given_up = Some(Vec::new());
     let now_ms = net.now_ms;
     net.zab(2).peer_up(4, 1, now_ms);
-    assert!(matches!(net.zab(2).next_effect(), Some(ZabEffect::Disconnect { peer: 4, .. })), "an older release came too late");
+    assert!(
+        matches!(net.zab(2).next_effect(), Some(ZabEffect::Disconnect { peer: 4, .. })),
+        "an older release is rejected after the upgrade"
+    );
 }
 
 /// Makes `server` notice that the leader is down.
@@ -545,7 +552,7 @@ fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
     let heard_ms = net.now_ms;
     let mut ask = |at_ms| {
         net.zab(two).receive(one, PeerMessage::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
-        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a question is answered") };
+        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a pre-vote gets a response") };
         matches!(PeerMessage::decode(&message.head[4..]).unwrap(), PeerMessage::PreVoteReply { granted: true, .. })
     };
     assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
@@ -593,7 +600,7 @@ fn a_follower_whose_leader_sends_nothing_starts_over() {
     net.zab(1).receive(2, call, 0);
     let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
     net.zab(1).promised_durably(promise, 0);
-    assert!(matches!(net.zab(1).next_effect(), Some(ZabEffect::Send { peer: 2, .. })), "it says what it has");
+    assert!(matches!(net.zab(1).next_effect(), Some(ZabEffect::Send { peer: 2, .. })), "the follower reports its log");
     let zab = net.zab(1);
     let mut heard = |at_ms| {
         zab.receive(2, PeerMessage::Append { epoch: 5, committed: Zxid::ZERO, round: at_ms, batch: None }, at_ms);
@@ -601,9 +608,9 @@ fn a_follower_whose_leader_sends_nothing_starts_over() {
         zab.next_effect()
     };
     let stall_ms = ZabConfig::new(1, Ensemble::alone(1)).join_stall_ms;
-    assert!((0..stall_ms).step_by(50).all(|at_ms| heard(at_ms).is_none()), "the leader is there");
+    assert!((0..stall_ms).step_by(50).all(|at_ms| heard(at_ms).is_none()), "the leader is alive");
     assert!(matches!(heard(stall_ms), Some(ZabEffect::Disconnect { peer: 2, .. })));
-    assert!(heard(stall_ms + 50).is_none(), "once is enough");
+    assert!(heard(stall_ms + 50).is_none(), "it happens only once");
 }
 
 /// Long enough for a leader to attempt a leadership transfer.
@@ -633,10 +640,10 @@ fn leadership_is_not_passed_around_among_full_disks() {
     let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
     net.zab(one).set_full(true);
     net.wait(100);
-    assert!(!net.zab(old).lacks_room(), "two of three have room");
+    assert!(!net.zab(old).lacks_room(), "two of three disks have space");
     net.zab(old).set_full(true);
     net.wait(2 * KEPT_MS);
-    assert_eq!(net.leader(), Some((old, epoch)), "the third alone would be no better off");
+    assert_eq!(net.leader(), Some((old, epoch)), "one server with space is not a quorum");
     assert!(net.zab(old).lacks_room());
     net.zab(one).set_full(false);
     net.wait(500);
@@ -644,11 +651,11 @@ fn leadership_is_not_passed_around_among_full_disks() {
     assert!(new == one || new == two);
     [one, two].iter().for_each(|server| net.zab(*server).set_full(true));
     net.wait(2 * KEPT_MS);
-    assert_eq!(net.leader().unwrap().0, new, "all are full");
+    assert_eq!(net.leader().unwrap().0, new, "all disks are full");
     net.zab(old).set_full(false);
     net.zab(new).set_full(false);
     net.wait(100);
-    assert!(!net.zab(new).lacks_room(), "there is room again");
+    assert!(!net.zab(new).lacks_room(), "the disks have space again");
 }
 
 #[test]
@@ -660,7 +667,7 @@ fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
     net.zab(one).set_full(true);
     net.wait(100);
     net.zab(leader).peer_down(two, 600);
-    assert!(net.zab(leader).lacks_room(), "of two that are there one is full");
+    assert!(net.zab(leader).lacks_room(), "one of the two running servers has a full disk");
     net.zab(one).set_full(false);
     net.wait(100);
     assert!(!net.zab(leader).lacks_room(), "no disk is full, however few servers are up");
@@ -673,7 +680,7 @@ fn a_log_that_takes_nothing_is_noticed() {
     let (leader, epoch) = net.leader().unwrap();
     let follower = 1 + leader % 3;
     net.wait(500);
-    assert_eq!(net.zab(follower).log_stalls_ms(), 0, "nothing has come for it");
+    assert_eq!(net.zab(follower).log_stalls_ms(), 0, "no batch is queued for the log");
     net.stalled = BTreeSet::from([follower]);
     net.propose(leader, Zxid::new(epoch, 1));
     net.wait(700);
@@ -698,7 +705,7 @@ fn a_vote_is_given_once_and_survives() {
     net.zab(1).receive(2, call(5), now_ms);
     let Some(ZabEffect::Promise(promise)) = net.zab(1).next_effect() else { panic!("a promise comes first") };
     assert_eq!((promise.epoch, promise.to), (5, 2));
-    assert!(net.zab(1).next_effect().is_none(), "nothing is said before it is durable");
+    assert!(net.zab(1).next_effect().is_none(), "no vote is sent before the promise is durable");
     net.zab(1).promised_durably(promise, now_ms);
     let granted = |effect| match effect {
         Some(ZabEffect::Send { message, peer }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
@@ -725,7 +732,7 @@ fn a_replaced_disk_follows_and_does_not_count() {
     [2, 3].iter().for_each(|id| net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]);
     net.cut = BTreeSet::from([2]);
     net.wait(2000);
-    assert_eq!(net.leader(), None, "two of three, and one of them remembers nothing");
+    assert_eq!(net.leader(), None, "two of three servers are not a quorum if one has a new disk");
     net.cut.clear();
     net.wait(2000);
     let (leader, epoch) = net.leader().unwrap();
@@ -751,10 +758,10 @@ fn a_replaced_disk_counts_again_when_it_has_been_named() {
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();
     assert_eq!(net.zab(leader).next_admission(), Some((1, 5)));
-    assert_eq!(net.zab(leader).next_admission(), None, "once is enough");
+    assert_eq!(net.zab(leader).next_admission(), None, "it happens only once");
     let counts = |net: &mut ZabTestNet| net.zab(leader).learners().iter().find(|l| l.server == 1).unwrap().counts;
     net.wait(100);
-    assert!(!counts(&mut net), "it was only proposed");
+    assert!(!counts(&mut net), "the admission is not committed yet");
     assert!(net.zab(1).awaits_admission());
     net.zab(1).admitted();
     net.settle();

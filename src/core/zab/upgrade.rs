@@ -11,7 +11,7 @@ impl Zab {
         self.promise.version
     }
 
-    /// The version for the next epoch.
+    /// Returns the protocol version for the next epoch. A member that is not connected blocks an upgrade.
     pub(super) fn next_version(&self) -> u16 {
         let reads = |server| if server == self.me() { self.config.version } else { self.reads.get(&server).copied().unwrap_or(0) };
         let common = self.electorate.servers().map(reads).chain(self.reads.values().copied()).min().unwrap_or(0);

@@ -3,8 +3,8 @@
 //! The module defines formats and rules. The caller opens files and connections.
 //!
 //! ```text
-//! files ── names ──> history: snapshot ──> Tree <── apply ── txn <── txn_log      Tree ── records ──> Falconer snapshot
-//!                       │ input: fields, checksums    compressed                   State ── export ──> ZooKeeper snapshot
+//! files ── names ──> history: snapshot ──> ZkTree <── apply ── txn <── txn_log    ZkTree ── records ──> Falconer snapshot
+//!                       │ input: fields, checksums    compressed                   TreeState ── export ──> ZooKeeper snapshot
 //!                       │                                                 Falconer transaction ── entry ──> ZooKeeper transaction
 //!        follower ──────┴──> History: the tree, its last zxid, digest status, warnings
 //!           │ packet: leader's packets           switch: the order in which the old ensemble is shut down

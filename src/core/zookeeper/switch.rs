@@ -18,9 +18,9 @@
 pub enum CutoverStep {
     /// Stop this old server and make sure that its process is not restarted.
     Stop(u16),
-    /// Wait until [`super::Mark::Proof`] is committed.
+    /// Wait until [`super::TakeoverMarker::Proof`] is committed.
     Prove,
-    /// Wait until [`super::Mark::Barrier`] is proposed, and a majority of the new servers has seen it.
+    /// Wait until [`super::TakeoverMarker::Barrier`] is proposed, and a majority of the new servers has seen it.
     Barrier,
     /// Have a majority of the new servers write their data directories.
     Write,

@@ -42,7 +42,7 @@ fn reads_go_on_while_many_nodes_are_removed() {
             assert!(server.frames(one).is_empty() && server.frames(writer).is_empty());
         });
         assert_eq!((server.frames(one)[0].0.err, server.frames(writer)[0].0.err), (Code::OK, Code::NO_NODE));
-        assert_eq!(server.frames(reader).len(), 1, "a watch that was set meanwhile fires");
+        assert_eq!(server.frames(reader).len(), 1, "a watch set in the meantime must fire");
         assert_eq!(server.err(reader, &get("/d/7", false)), Code::NO_NODE);
     }
 }

@@ -19,7 +19,7 @@ impl ZabTestNet {
         let mut sources: BTreeMap<u16, u16> = observers.into_iter().map(|observer| (observer, 0)).collect();
         for (id, server) in &self.servers {
             for learner in server.zab.learners().iter().filter(|learner| learner.fed_by == 0 && !learner.is_voter) {
-                assert_eq!(sources.insert(learner.server, *id), Some(0), "server {} is fed twice", learner.server);
+                assert_eq!(sources.insert(learner.server, *id), Some(0), "server {} has two sources", learner.server);
             }
         }
         sources
@@ -56,7 +56,7 @@ fn observers_feed_observers_when_the_followers_have_enough() {
     let sources = net.sources();
     assert!(sources.values().all(|source| *source != leader && *source != 0), "{sources:?}");
     assert!(sources.iter().filter(|(_, source)| **source > 3).count() == 4, "{sources:?}");
-    assert!(sources.iter().all(|(observer, source)| source < observer), "a circle is possible: {sources:?}");
+    assert!(sources.iter().all(|(observer, source)| source < observer), "relays could form a cycle: {sources:?}");
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
 }
 
@@ -81,14 +81,14 @@ fn an_observer_leaves_a_server_that_falls_behind() {
     net.stalled.insert(source);
     net.propose(leader, Zxid::new(epoch, 1));
     net.wait(100);
-    assert_eq!(net.sources()[&6], source, "a moment is nothing");
+    assert_eq!(net.sources()[&6], source, "a short lag is tolerated");
     net.wait(400);
     assert_ne!(net.sources()[&6], source);
     assert_eq!(net.servers[&6].published.last(), Some(&Zxid::new(epoch, 1)));
     assert!(!net.servers[&6].changes.contains(&RoleChange::Lost));
     net.stalled.clear();
     net.wait(4000);
-    assert_eq!(net.sources()[&6], source, "it feeds again");
+    assert_eq!(net.sources()[&6], source, "the server relays again");
 }
 
 #[test]
