@@ -8,7 +8,7 @@ use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 use falconer_wire::zxid::Zxid;
 
-/// Node data: None is null.
+/// Node data; `None` is a null buffer.
 pub type SimNodeData = Option<Vec<u8>>;
 
 /// The lists of a setWatches2.
@@ -56,7 +56,7 @@ impl ReconfigSpec {
     }
 }
 
-/// One request.
+/// A request of a simulated client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SimRequest {
     /// `op` is one of the four creating opcodes, or createIfNotExists; `ttl_ms` is only sent with createTTL.
@@ -92,7 +92,7 @@ pub enum SimRequest {
         acl: Vec<Acl>,
         version: i32,
     },
-    /// Only inside a multi.
+    /// Valid only inside a multi.
     Check {
         path: String,
         version: i32,
@@ -138,7 +138,7 @@ pub enum SimRequest {
     },
     WhoAmI,
     Ping,
-    /// Scheme digest.
+    /// An auth packet of the digest scheme.
     Auth {
         credentials: Vec<u8>,
     },
@@ -208,7 +208,7 @@ impl SimRequest {
         )
     }
 
-    /// Whether the pipeline orders it among the writes.
+    /// Whether the request goes through the sequencer.
     pub fn is_ordered(&self) -> bool {
         self.is_write() || matches!(self, SimRequest::Sync { .. } | SimRequest::Lead { .. })
     }
@@ -312,7 +312,7 @@ impl SimRequest {
     }
 }
 
-/// The header before each operation and each result of a multi.
+/// Appends the header that precedes each operation and each result of a multi.
 pub fn write_multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
     write_i32(out, kind);
     write_bool(out, done);

@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 /// Maximum requests in flight.
 const WAITING_MAX: usize = 20;
-/// Paths remembered.
+/// Number of recently created paths that a client remembers.
 const RECENT_MAX: usize = 8;
 
 /// Statistics of one client.
@@ -103,16 +103,16 @@ pub struct SimClient {
     id: u64,
     dice: SimRng,
     manners: Misbehaviours,
-    /// Comes back at once when its connection breaks.
+    /// Reconnects at once when its connection breaks.
     eager: bool,
-    /// A read needs no sync before it.
+    /// Reads are linearizable without a preceding sync.
     linearizable_reads: bool,
     /// Only reads registers, so its requests never wait behind a write.
     only_reads: bool,
     recipe: Option<Recipe>,
     session: i64,
     password: [u8; 16],
-    /// The session is another client's.
+    /// The session was taken over from another client.
     borrowed: bool,
     timeout_ms: u64,
     /// The highest zxid of any frame, for the next handshake.
@@ -122,12 +122,12 @@ pub struct SimClient {
     link: Option<CheckedConnId>,
     attached: bool,
     lied: bool,
-    /// It has sent closeSession, and sends nothing after it.
+    /// The client has sent closeSession and sends nothing more.
     closing: bool,
     waiting: usize,
     next_xid: i32,
     incoming: Vec<u8>,
-    /// The rest of a frame that was sent in part.
+    /// The unsent rest of a partly sent frame.
     stash: Vec<u8>,
     last_sent_ms: u64,
     last_heard_ms: u64,
@@ -199,12 +199,12 @@ impl SimClient {
         self.link.is_some()
     }
 
-    /// The connection it has, for the checker.
+    /// Returns the checker's id of the current connection.
     pub fn link(&self) -> Option<CheckedConnId> {
         self.link
     }
 
-    /// Whether it wants to be connected, to any server, and is not.
+    /// Whether the client is disconnected and ready to connect.
     pub fn wants_connection(&self, now_ms: u64) -> bool {
         self.link.is_none() && now_ms >= self.next_connect_ms
     }
@@ -320,7 +320,7 @@ impl SimClient {
         self.next_connect_ms = now_ms + self.dice.below(away_ms as usize + 1) as u64;
     }
 
-    /// Sends one random request, if it may.
+    /// Sends one random request, if the client's state allows it.
     pub fn act(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
             return;
@@ -344,7 +344,7 @@ impl SimClient {
         }
     }
 
-    /// One operation on the register in use.
+    /// Sends one operation on the current register.
     fn use_register(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         let path = checker.registers.path();
         self.values += 1;
@@ -419,10 +419,10 @@ impl SimClient {
             self.waiting += 1;
         }
         self.last_sent_ms = now_ms;
-        checker.sent(self.link.expect("it is attached"), xid, Rc::new(ask), len, token);
+        checker.sent(self.link.expect("the client has a session"), xid, Rc::new(ask), len, token);
     }
 
-    /// Bytes from the server.
+    /// Handles bytes from the server.
     pub fn receive(&mut self, bytes: &[u8], checker: &mut ClientChecker, now_ms: u64) {
         if self.link.is_none() {
             return;
@@ -508,13 +508,13 @@ impl SimClient {
         }
         match ask {
             SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),
-            // Registers are left alone by everything else.
+            // Other requests must not touch registers.
             SimRequest::Create { path, .. } if err == Code::OK && !path.starts_with("/register-") => {
                 if self.recent.len() >= RECENT_MAX {
                     self.recent.remove(0);
                 }
                 let path = JuteReader::new(record).required().map(|path| path.into_owned());
-                self.recent.push(path.expect("the checker has compared it"));
+                self.recent.push(path.expect("the checker has validated the response"));
             }
             _ => {}
         }

@@ -44,7 +44,7 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
     }
     let (name, offset) = dice.pick(blocks);
     let len = (disk.contents(name).len() as u64 - offset).min(BLOCK_BYTES as u64) as usize;
-    // Most of a block is often padding: a flip there must do no harm either.
+    // Much of a block is often padding, where a flipped bit must be harmless too.
     let most = *dice.clone().pick(&[len, len, 600.min(len), 100.min(len)]);
     for _ in 0..1 + dice.below(3) {
         disk.flip(name, offset + dice.below(most) as u64, 1 << dice.below(8));

@@ -165,7 +165,7 @@ impl InvariantChecker {
         let voter = self.voters.contains(&server);
         assert!(voter || position.zxid <= self.called, "R2: observer {server} logs {first}, which is not committed");
         let known = *self.proposed.entry(first).or_insert(position);
-        assert_eq!(known, position, "A6: server {server} logs another batch at {first} than was proposed before");
+        assert_eq!(known, position, "A6: server {server} logs a batch at {first} that differs from the proposed one");
         let overlaps = self.proposed.range(first.next()..position.zxid.next()).next();
         assert!(overlaps.is_none(), "A6: server {server} logs {first} to {} over {overlaps:x?}", position.zxid);
         assert!(first.counter() != 0 || batch.header().count == 1, "A7: {first} is not alone in its batch");
@@ -199,7 +199,7 @@ impl InvariantChecker {
     pub fn durable(&mut self, server: u16, position: LogPosition) {
         let seen = self.seen(server);
         assert!(seen.durable.last().is_none_or(|last| last.zxid < position.zxid), "A7: the durable zxid of server {server} decreases");
-        let written = seen.taken.iter().position(|taken| *taken == position).expect("D1: it was written");
+        let written = seen.taken.iter().position(|taken| *taken == position).expect("D1: a durable batch must have been appended");
         seen.durable.extend(seen.taken.drain(..=written));
     }
 
@@ -218,7 +218,7 @@ impl InvariantChecker {
 
     /// Checks a snapshot installation (B3, B5).
     pub fn installed(&mut self, server: u16, position: LogPosition) {
-        assert_eq!(at(&self.committed, position.zxid), Some(position), "B5: server {server} installs what was never committed");
+        assert_eq!(at(&self.committed, position.zxid), Some(position), "B5: server {server} installs a snapshot that was never committed");
         let seen = self.seen(server);
         assert!(seen.floor <= position.zxid, "B3: server {server} goes back to an older snapshot");
         seen.durable.clear();
@@ -308,7 +308,7 @@ impl InvariantChecker {
             PeerMessage::NewEpoch { epoch, term, .. } => {
                 self.calls.insert((server, to, *epoch), *term);
                 let promised = self.seen(server).promised;
-                assert!(promised >= *epoch, "D2: server {server} calls for epoch {epoch} with {promised} promised");
+                assert!(promised >= *epoch, "D2: server {server} announces epoch {epoch}, but has promised only {promised}");
             }
             PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
                 assert!(!member || !self.outsiders.contains(&server), "A4: server {server} votes with a disk that is not admitted");

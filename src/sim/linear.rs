@@ -8,11 +8,11 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 
-/// Operations per register. A set of them is a u128.
+/// Operations per register. A set of them must fit in a u128.
 const WINDOW: usize = 100;
 /// Maximum operations with an unknown outcome per register. Each doubles the search.
 const UNKNOWN_MAX: usize = 6;
-/// Configurations that a search looks at before it gives up.
+/// Maximum number of configurations that a search visits.
 const SEARCHED_MAX: usize = 50_000;
 
 /// A register operation. Written values are unique.
@@ -21,7 +21,7 @@ pub enum RegisterCall {
     Create(u64),
     Set(u64),
     Delete,
-    /// A sync and a read behind it.
+    /// A sync followed by a read.
     Read,
 }
 
@@ -47,7 +47,7 @@ pub struct RegisterOp {
 pub enum LinearizabilityVerdict {
     Linearizable,
     NotLinearizable,
-    /// The search was given up.
+    /// The search reached its limit.
     Unknown,
 }
 
@@ -68,7 +68,7 @@ fn step(state: Option<u64>, op: &RegisterOp) -> Option<Option<u64>> {
     }
 }
 
-/// Whether some order explains the history of a register that was absent at first. At most 128 operations.
+/// Checks whether the history of an initially absent register is linearizable. Takes at most 128 operations.
 pub fn check(ops: &[RegisterOp]) -> LinearizabilityVerdict {
     assert!(ops.len() <= 128, "a set of operations is a u128");
     let known: u128 = ops.iter().enumerate().filter(|(_, op)| op.returned.is_some()).fold(0, |set, (i, _)| set | 1 << i);
@@ -100,7 +100,7 @@ pub fn check(ops: &[RegisterOp]) -> LinearizabilityVerdict {
     LinearizabilityVerdict::NotLinearizable
 }
 
-/// Names an operation of a register.
+/// Identifies an operation on a register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegisterOpId {
     register: u64,
@@ -120,7 +120,7 @@ impl RegisterWindow {
     }
 }
 
-/// The register in use and those that wait for their last answers.
+/// The current register, and earlier ones that still have operations in flight.
 #[derive(Default)]
 pub struct Registers {
     windows: Vec<RegisterWindow>,
@@ -136,7 +136,7 @@ impl Registers {
         self.now
     }
 
-    /// The path of the register in use.
+    /// Returns the path of the current register.
     pub fn path(&mut self) -> String {
         if self.windows.last().is_none_or(RegisterWindow::is_full) {
             self.windows.push(RegisterWindow { register: self.next, ops: Vec::new(), open: 0, unknown: 0 });
@@ -145,10 +145,10 @@ impl Registers {
         format!("/register-{}", self.next - 1)
     }
 
-    /// An operation on the register in use is called now.
+    /// Records the invocation of an operation on the current register.
     pub fn call(&mut self, call: RegisterCall) -> RegisterOpId {
         let called = self.tick();
-        let window = self.windows.last_mut().expect("its path was asked for");
+        let window = self.windows.last_mut().expect("`path` has created the register");
         window.ops.push(RegisterOp { call, called, returned: None });
         window.open += 1;
         RegisterOpId { register: window.register, op: window.ops.len() - 1 }
@@ -157,7 +157,8 @@ impl Registers {
     /// Completes an operation. `reply` is `None` if it was rejected without effect.
     pub fn complete(&mut self, token: RegisterOpId, reply: Option<RegisterReply>) {
         let now = self.tick();
-        let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
+        let window =
+            self.windows.iter_mut().find(|w| w.register == token.register).expect("a register with an operation in flight is kept");
         window.ops[token.op].returned = reply.map(|reply| (now, reply));
         if reply.is_none() {
             // Turn it into a read with an unknown outcome, which constrains nothing.
@@ -169,14 +170,15 @@ impl Registers {
     /// Marks an operation's outcome as unknown.
     pub fn unknown(&mut self, token: RegisterOpId) {
         self.tick();
-        let window = self.windows.iter_mut().find(|w| w.register == token.register).expect("it has an open operation");
+        let window =
+            self.windows.iter_mut().find(|w| w.register == token.register).expect("a register with an operation in flight is kept");
         window.unknown += usize::from(window.ops[token.op].call != RegisterCall::Read);
         self.done(token);
     }
 
     fn done(&mut self, token: RegisterOpId) {
         let in_use = self.windows.last().map(|w| w.register);
-        let at = self.windows.iter().position(|w| w.register == token.register).expect("it has an open operation");
+        let at = self.windows.iter().position(|w| w.register == token.register).expect("a register with an operation in flight is kept");
         self.windows[at].open -= 1;
         let full = Some(token.register) != in_use || self.windows[at].is_full();
         if full && self.windows[at].open == 0 {
@@ -201,7 +203,7 @@ impl Registers {
         }
     }
 
-    /// Windows that were judged, and those where the search was given up.
+    /// Returns the number of windows checked, and the number whose search reached its limit.
     pub fn windows(&self) -> (u64, u64) {
         (self.checked, self.unknown)
     }
@@ -240,7 +242,7 @@ mod tests {
         let with = |reads: &[RegisterOp]| check(&[&writes[..], reads].concat());
         assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(2))]), LinearizabilityVerdict::Linearizable);
         assert_eq!(with(&[read(4, 5, Some(1)), read(6, 7, Some(2))]), LinearizabilityVerdict::Linearizable);
-        // New, then old: no order explains it, although both overlap the write.
+        // Reading the new value and then the old one is not linearizable, although both reads overlap the write.
         assert_eq!(with(&[read(4, 5, Some(2)), read(6, 7, Some(1))]), LinearizabilityVerdict::NotLinearizable);
         assert_eq!(with(&[read(9, 10, Some(1))]), LinearizabilityVerdict::NotLinearizable);
     }

@@ -10,7 +10,7 @@ struct SimPeerLink {
     generation: u64,
     /// The pipeline has received the `Up` event.
     announced: bool,
-    /// The beginning of a frame.
+    /// The received part of an incomplete frame.
     partial: Vec<u8>,
 }
 
@@ -31,7 +31,7 @@ impl SimPeerLinks {
         self.news.push_back(PeerEvent::Up { peer, version });
     }
 
-    /// That connection is gone.
+    /// Reports that this generation of the connection to `peer` is closed.
     pub fn down(&mut self, peer: u16, generation: u64) {
         if self.know(peer, generation) {
             self.end(peer);
@@ -54,20 +54,23 @@ impl SimPeerLinks {
     }
 
     fn forget_last(&mut self, peer: u16) {
-        let begin =
-            self.news.iter().position(|news| matches!(news, PeerEvent::Up { peer: up, .. } if *up == peer)).expect("it was not announced");
+        let begin = self
+            .news
+            .iter()
+            .position(|news| matches!(news, PeerEvent::Up { peer: up, .. } if *up == peer))
+            .expect("an unannounced link has a queued Up event");
         let later = self.news.split_off(begin);
         self.news.extend(later.into_iter().filter(|news| news.peer() != peer));
     }
 
-    /// Whether this is the connection that the server has with `peer`.
+    /// Whether `generation` is the server's current connection to `peer`.
     pub fn know(&self, peer: u16, generation: u64) -> bool {
         self.links.get(&peer).is_some_and(|link| link.generation == generation)
     }
 
-    /// Bytes that came on it.
+    /// Handles bytes received from `peer`.
     pub fn receive(&mut self, peer: u16, bytes: &[u8]) {
-        let link = self.links.get_mut(&peer).expect("it is known");
+        let link = self.links.get_mut(&peer).expect("the link is registered");
         link.partial.extend_from_slice(bytes);
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
             let rest = link.partial.split_off(len);
@@ -76,7 +79,7 @@ impl SimPeerLinks {
         }
     }
 
-    /// The connection that a message for `peer` is meant for now.
+    /// Returns the generation of the connection on which messages for `peer` are sent.
     pub fn current(&self, peer: u16) -> Option<u64> {
         self.links.get(&peer).filter(|link| link.announced).map(|link| link.generation)
     }

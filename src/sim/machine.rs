@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 const WALL_MS: i64 = 1_700_000_000_000;
 
-/// The clocks of a machine. They start anywhere and run at a rate of their own; only the wall clock ever jumps.
+/// The clocks of a machine, with a random offset and drift. Only the wall clock can jump.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineClock {
     started_ms: u64,

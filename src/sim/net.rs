@@ -15,7 +15,7 @@ struct SimPipe {
 /// Connections between servers.
 #[derive(Default)]
 pub struct SimNetwork {
-    /// The generation of the connection between two servers, if there is one; the smaller number first.
+    /// The generation of each open connection, keyed by the two server ids in ascending order.
     up: BTreeMap<(u16, u16), u64>,
     pipes: BTreeMap<(u16, u16), SimPipe>,
     /// End time of each one-way partition, in µs.
@@ -35,7 +35,7 @@ impl SimNetwork {
         self.up.get(&pair(a, b)).copied()
     }
 
-    /// A new connection.
+    /// Opens a connection and returns its generation.
     pub fn connect(&mut self, a: u16, b: u16) -> u64 {
         self.next_generation += 1;
         self.pipes.insert((a, b), SimPipe::default());
@@ -65,7 +65,7 @@ impl SimNetwork {
         self.cuts.clear();
     }
 
-    /// Sends bytes; returns when they arrive, None if there is no connection.
+    /// Sends bytes and returns their arrival time, or `None` if there is no connection.
     pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, dice: &mut SimRng) -> Option<u64> {
         let open_us = self.open_us(from, to, now_us);
         let pipe = self.pipes.get_mut(&(from, to))?;

@@ -56,9 +56,9 @@ pub struct ProcessSettings {
     pub relays: bool,
     /// Uses very small queue limits.
     pub tight: bool,
-    /// See [`crate::plan::Plan::small_writes`].
+    /// See [`crate::plan::SimPlan::small_writes`].
     pub small_writes: bool,
-    /// See [`crate::plan::Plan::offloads`].
+    /// See [`crate::plan::SimPlan::offloads`].
     pub offloads: bool,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use snapshots.
     pub takes_notes: bool,
@@ -92,11 +92,11 @@ pub enum ProcessEffect {
         bytes: Vec<u8>,
         close: bool,
     },
-    /// The disk failed: the process ends.
+    /// The process exits after a disk failure.
     Died,
 }
 
-/// A write to the log that the disk has not confirmed.
+/// A log write that is not durable yet.
 pub struct PendingLogWrite {
     pub op: LogWriteId,
     pub slot: u32,
@@ -122,7 +122,7 @@ pub struct SimThread {
 
 pub struct SimShard {
     pub replica: Shard,
-    /// Batches of `published` already passed.
+    /// Number of batches of `published` that this shard has applied.
     applied: usize,
     answers: VecDeque<FromSequencer>,
     orders: VecDeque<CoreControl>,
@@ -145,11 +145,11 @@ pub struct SimProcess {
     pub shards: Vec<SimShard>,
     pub pipeline: Pipeline,
     published: Vec<Arc<CommittedBatch>>,
-    /// Batches that a shard may be behind.
+    /// Maximum number of batches by which a shard may lag.
     ring_slots: usize,
     /// The zxid of the last [`ProcessEffect::Published`].
     reported: Zxid,
-    /// Requests on their way to the pipeline, by shard.
+    /// Requests queued for the sequencer, by shard.
     requests: Vec<VecDeque<Vec<u8>>>,
     pub write: Option<PendingLogWrite>,
     /// A write is in flight.
@@ -266,7 +266,7 @@ impl SimProcess {
         Ok(process)
     }
 
-    /// The background thread for these tasks.
+    /// Returns the background thread of `lane`.
     pub fn thread(&mut self, lane: TaskLane) -> &mut SimThread {
         self.threads.get_mut(&lane).expect("every lane has one")
     }
@@ -415,7 +415,7 @@ impl SimProcess {
                 PipelineEffect::Fatal(_) => self.outs.push(ProcessEffect::Died),
             }
         }
-        // The log may say that a batch is committed before it is applied.
+        // The log may record a batch as committed before it is applied.
         for batch in self.pipeline.untold() {
             if batch.position().zxid > self.reported {
                 self.reported = batch.position().zxid;

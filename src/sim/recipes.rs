@@ -55,7 +55,7 @@ enum RecipeStep {
     },
 }
 
-/// One client's part in a recipe.
+/// The state of one client in a recipe.
 #[derive(Clone, Debug)]
 pub struct Recipe {
     client: u64,
@@ -67,9 +67,9 @@ pub struct Recipe {
 /// The results observed by all clients.
 #[derive(Default)]
 pub struct Recipes {
-    /// By lock and client: the session in which it believes to hold it.
+    /// For each lock and client, the session in which the client believes it holds the lock.
     holders: BTreeMap<(&'static str, u64), i64>,
-    /// The highest token that a holder of a lock has had.
+    /// The highest fencing token of any holder, by lock.
     tokens: BTreeMap<&'static str, u64>,
     produced: BTreeSet<String>,
     taken: BTreeSet<String>,
@@ -110,7 +110,7 @@ impl Recipe {
         Recipe { client, kind, step: RecipeStep::Prepare, asked: false }
     }
 
-    /// The next request, unless the last one is not answered yet.
+    /// Returns the next request, or `None` while one is in flight.
     pub fn next(&mut self, recipes: &mut Recipes) -> Option<SimRequest> {
         if self.asked {
             return None;
@@ -183,7 +183,7 @@ impl Recipe {
             RecipeStep::Look => self.looks(session, &names(record), recipes, model),
             RecipeStep::Leave { .. } => RecipeStep::Enter,
             RecipeStep::Produce => {
-                let made = JuteReader::new(record).required().expect("the checker has compared it").into_owned();
+                let made = JuteReader::new(record).required().expect("the checker has validated the response").into_owned();
                 recipes.produced.insert(made);
                 RecipeStep::Produce
             }
@@ -212,7 +212,7 @@ impl Recipe {
 
     /// Finds our lock node by the client id. Nodes of our earlier sessions expire by themselves.
     fn looks(&self, session: i64, names: &[String], recipes: &mut Recipes, model: &Model) -> RecipeStep {
-        let RecipeKind::Lock { path, keeps } = self.kind else { unreachable!("only locks look") };
+        let RecipeKind::Lock { path, keeps } = self.kind else { unreachable!("only lock recipes reach this step") };
         let prefix = format!("{}-", self.client);
         let owned = |name: &&String| name.starts_with(&prefix) && model.owner(&format!("{path}/{name}")) == Some(session);
         let Some(ours) = names.iter().filter(owned).min_by_key(|name| number(name)) else { return RecipeStep::Enter };
@@ -272,7 +272,7 @@ fn reads(record: &[u8]) -> RecipeStep {
 }
 
 impl Recipes {
-    /// A client sees that it is first in line (X1).
+    /// Checks that a client that acquires a lock is its only holder (X1).
     fn enters(&mut self, path: &'static str, client: u64, session: i64, token: u64, model: &Model) {
         let other = self.holders.iter().find(|((at, who), held)| *at == path && *who != client && model.is_open(**held));
         assert!(other.is_none(), "X1: client {client} holds {path} with token {token}, and so does {other:?}");
@@ -286,7 +286,7 @@ impl Recipes {
         self.holders.remove(&(path, client));
     }
 
-    /// A delete of an item was answered (X2).
+    /// Checks the response to the delete of a queue item (X2).
     fn took(&mut self, item: String, err: Code) {
         if err == Code::OK {
             assert!(!self.taken.contains(&item), "X2: {item} was taken twice");

@@ -20,7 +20,7 @@ pub struct Regression {
     pub plan: SimPlan,
 }
 
-/// A file that cannot be used.
+/// An error in reading or writing a regression file.
 #[derive(Debug, thiserror::Error)]
 pub enum RegressionFileError {
     #[error("{path}: {error}")]
@@ -41,7 +41,7 @@ impl Regression {
     }
 }
 
-/// All files of a directory, by name.
+/// Reads all regression files in `directory`, sorted by name.
 pub fn all(directory: &Path) -> Result<Vec<(String, Regression)>, RegressionFileError> {
     let bad = |error| RegressionFileError::Io { path: directory.into(), error };
     let mut paths = Vec::new();

@@ -106,7 +106,7 @@ pub struct RequestMix {
 }
 
 impl RequestMix {
-    /// Each class is off in one of four swarms, and now and then very frequent.
+    /// Draws a request mix. Each class is disabled in a quarter of the mixes and dominant in a few.
     pub fn roll(focus: WorkloadFocus, id: u64, dice: &mut SimRng) -> RequestMix {
         if focus == WorkloadFocus::Registers && id % 2 == 1 {
             return RequestMix::only(&[RequestClass::Register, RequestClass::Sync, RequestClass::Get]);
@@ -179,7 +179,7 @@ impl RequestMix {
         unreachable!("the draw is below the total weight")
     }
 
-    /// A random request of a class; `recent` are paths that the client has made. None: the class is not one request.
+    /// Returns a random request of `class`, or `None` if the class is not a single request. `recent` holds paths that the client created.
     pub fn ask(&self, class: RequestClass, dice: &mut SimRng, recent: &[String]) -> Option<SimRequest> {
         use CreateMode::*;
         let path = self.path(dice, recent);
@@ -265,7 +265,7 @@ impl RequestMix {
         if dice.chance(15) {
             return SimRequest::Check { path: self.path(dice, recent), version: dice.below(3) as i32 - 1 };
         }
-        self.ask(class, dice, recent).expect("each is one request")
+        self.ask(class, dice, recent).expect("each of these classes is a single request")
     }
 
     fn in_multi_read(&self, dice: &mut SimRng, recent: &[String]) -> SimRequest {
@@ -290,7 +290,7 @@ fn create(dice: &mut SimRng, op: i32, path: String, mode: CreateMode, ttl_ms: i6
     let acl = if dice.chance(90) { open() } else { acl(dice) };
     let mode = match dice.chance(1) {
         true if op == opcode::CREATE_TTL => CreateMode::Unknown(9),
-        // Inside a multi, ZooKeeper refuses to read a mode that it does not know; createTTL's is judged later.
+        // Inside a multi, ZooKeeper fails to decode an unknown mode. That of createTTL is validated later.
         true => CreateMode::Container,
         false => mode,
     };

@@ -195,7 +195,7 @@ impl World {
     fn new(plan: SimPlan) -> World {
         let ensemble = Ensemble::majority(1..=plan.voters, plan.voters + 1..=plan.servers());
         let lines: Vec<String> = (1..=plan.servers()).map(|server| ReconfigSpec::line(server, server > plan.voters)).collect();
-        let members = (plan.servers() > 1).then(|| Members::parse(&lines.join("\n")).expect("servers that can vote"));
+        let members = (plan.servers() > 1).then(|| Members::parse(&lines.join("\n")).expect("the membership is valid"));
         let mut world = World {
             dice: SimRng::new(plan.seed ^ 0x5eed),
             now_us: 0,
@@ -508,7 +508,7 @@ impl World {
             self.check_version(server, process.pipeline.journal().superblock().version);
             self.usurp(server, epoch);
         }
-        self.machines.get_mut(&server).expect("it is there").process = Some(process);
+        self.machines.get_mut(&server).expect("the machine exists").process = Some(process);
         self.outs(server, incarnation, outs);
         self.start_io(server);
     }
@@ -608,7 +608,7 @@ impl World {
             process.links.receive(from, &self.net.arrived(from, to, self.now_us));
             self.wake_pipeline(&mut process, to, 5);
         }
-        self.machines.get_mut(&to).expect("it is there").process = Some(process);
+        self.machines.get_mut(&to).expect("the machine exists").process = Some(process);
     }
 
     /// Connects two servers if both are up, not partitioned and compatible in version. Always schedules the next attempt.

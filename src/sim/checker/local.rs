@@ -11,7 +11,7 @@ use falconer_wire::zxid::Zxid;
 
 /// A session that has not been upgraded.
 pub(super) struct CheckedLocalSession {
-    /// Server and run.
+    /// The server id and run that created the session.
     home: (u16, u32),
     pub(super) password: [u8; 16],
     timeout_ms: i32,
@@ -48,7 +48,7 @@ impl ClientChecker {
         let clock = CheckedSessionClock::new(link, response.timeout_ms, conn.hello_ms.unwrap_or(now_ms), now_ms);
         self.locals
             .insert(session, CheckedLocalSession { home, password, timeout_ms: response.timeout_ms, clock, closing: false, closed: false });
-        // No transaction answers the handshake.
+        // The handshake produces no transaction.
         conn.submits.pop_front();
         (conn.first_sequence, conn.next_commit) = (1, 1);
         (conn.session, conn.attached) = (session, true);

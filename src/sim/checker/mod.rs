@@ -45,7 +45,7 @@ use watching::ExpectedWatches;
 /// The server configuration and fault parameters that affect the checks.
 #[derive(Clone, Debug)]
 pub struct CheckerSettings {
-    /// The address that servers see clients at.
+    /// The client address as seen by the servers.
     pub peer: String,
     pub session_timeout_ms_min: i32,
     pub session_timeout_ms_max: i32,
@@ -84,7 +84,7 @@ impl Default for CheckerSettings {
     }
 }
 
-/// A server's connection, as transactions name it.
+/// Identifies a server-side connection, as in a transaction's origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConnKey {
     pub server: u16,
@@ -116,7 +116,7 @@ pub struct SimHandshake {
     pub password_right: bool,
     pub timeout_ms: i32,
     pub last_zxid_seen: Zxid,
-    /// The request has the readOnly byte; the reply must have it then, and only then.
+    /// The request has the readOnly byte. The response must have it if and only if the request does.
     pub read_only_field: bool,
 }
 
@@ -130,7 +130,7 @@ enum CheckedRequest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum SubmitOutcome {
     Sent,
-    /// At this zxid; the reply must be this.
+    /// Committed at this zxid, with the response that is expected.
     Committed {
         zxid: Zxid,
         err: Code,
@@ -145,12 +145,12 @@ struct CheckedSubmit {
     fate: SubmitOutcome,
 }
 
-/// A request without a reply yet.
+/// A request that awaits its response.
 struct AwaitedResponse {
     xid: i32,
     ask: Rc<SimRequest>,
     ids: Ids,
-    /// Its sequence number, if the pipeline orders it.
+    /// Its sequence number, if it goes through the sequencer.
     sequence: Option<u32>,
     /// The highest zxid that any client had seen when this request was sent.
     after: Zxid,
@@ -162,7 +162,7 @@ struct AwaitedResponse {
 enum ConnEndReason {
     Moved,
     Closed,
-    /// By a request of this very connection.
+    /// The session was closed by a request of this connection.
     ClosedHere,
 }
 
@@ -170,18 +170,18 @@ struct CheckedConn {
     live: bool,
     /// Its server has stopped.
     left_behind: bool,
-    /// Server and run.
+    /// The server id and run that accepted the connection.
     home: (u16, u32),
     hello: SimHandshake,
     session: i64,
     /// The reply to the handshake was received.
     welcomed: bool,
-    /// No frame with a lower zxid may come.
+    /// Lower bound on the zxid of later frames.
     zxid: Zxid,
     attached: bool,
     end: Option<(Zxid, ConnEndReason)>,
     submits: VecDeque<CheckedSubmit>,
-    /// The sequence number of the first of them.
+    /// The sequence number of the first entry in `submits`.
     first_sequence: u32,
     /// The sequence number after the last one that was committed.
     next_commit: u32,
@@ -193,7 +193,7 @@ struct CheckedConn {
     /// The identities established by the requests sent so far.
     ids: Ids,
     watching: ExpectedWatches,
-    /// Ends of frames, as bytes sent since the connection began; and how many bytes the server has received.
+    /// End offsets of the frames sent, in bytes since the connection began.
     frame_ends: VecDeque<u64>,
     sent_bytes: u64,
     delivered_bytes: u64,
@@ -217,11 +217,11 @@ pub struct CheckCounts {
     pub moved: u64,
     pub reaped: u64,
     pub sequential: u64,
-    /// Writes that a full disk refused.
+    /// Writes rejected because of a full disk.
     pub refused: u64,
     /// Committed requests whose server stopped before responding.
     pub unanswered: u64,
-    /// Registers whose history was searched for a linearization, and those where the search gave up.
+    /// Number of register histories checked for linearizability.
     pub windows: u64,
     pub windows_unknown: u64,
     /// Lock acquisitions by recipes.
@@ -242,7 +242,7 @@ pub struct ClientChecker {
     /// Local sessions.
     locals: BTreeMap<i64, CheckedLocalSession>,
     forgetful: BTreeSet<u16>,
-    /// When the last epoch began: a new leader gives every session a whole timeout.
+    /// Start time of the last epoch. A new leader gives every session a full timeout.
     epoch_ms: u64,
     /// The leader of each epoch.
     leaders: BTreeMap<u32, u16>,
@@ -290,12 +290,12 @@ impl ClientChecker {
         }
     }
 
-    /// The highest zxid of a write that was answered.
+    /// Returns the highest zxid of an acknowledged write.
     pub fn acknowledged(&self) -> Zxid {
         self.acknowledged
     }
 
-    /// The last transaction observed.
+    /// Returns the zxid of the last observed transaction.
     pub fn observed(&self) -> Zxid {
         self.model.zxid()
     }
@@ -313,7 +313,7 @@ impl ClientChecker {
         Some(all[pick.checked_rem(all.len() as u64)? as usize])
     }
 
-    /// A client's new connection begins with this handshake, `bytes` long.
+    /// Registers a new client connection and its handshake of `bytes` bytes.
     pub fn connecting(&mut self, hello: SimHandshake, bytes: usize) -> CheckedConnId {
         let link = CheckedConnId(self.next_link);
         self.next_link += 1;
@@ -349,11 +349,11 @@ impl ClientChecker {
 
     /// Reports that a server accepted the connection. Call before delivering any of its bytes.
     pub fn accepted(&mut self, link: CheckedConnId, key: ConnKey) {
-        assert!(self.keys.insert(key, link).is_none(), "{key:?} names one connection only");
-        self.conns.get_mut(&link).expect("it was just made").home = (key.server, key.boot);
+        assert!(self.keys.insert(key, link).is_none(), "{key:?} must identify only one connection");
+        self.conns.get_mut(&link).expect("the connection is registered").home = (key.server, key.boot);
     }
 
-    /// The client has put a request on the connection, `bytes` long with its frame.
+    /// Reports a request sent on the connection. `bytes` is the length of its frame.
     pub fn sent(&mut self, link: CheckedConnId, xid: i32, ask: Rc<SimRequest>, bytes: usize, token: Option<RegisterOpId>) {
         let after = self.shown;
         let conn = self.conns.get_mut(&link).expect("a live connection");
@@ -393,8 +393,8 @@ impl ClientChecker {
         }
     }
 
-    /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A client whose session has already ended expects no
-    /// responses.
+    /// Reports that the connection's server stopped. Call before [`ClientChecker::broken`]. A client whose session has already ended
+    /// expects no responses.
     pub fn left_behind(&mut self, link: CheckedConnId) {
         let Some(conn) = self.conns.get_mut(&link).filter(|conn| conn.end.is_none()) else { return };
         conn.left_behind = true;
@@ -427,7 +427,7 @@ impl ClientChecker {
         self.recipes.finish(&self.model);
     }
 
-    /// Everything up to `applied` was applied by the connection's server, and all it sent has been received.
+    /// Checks a connection whose server has applied everything up to `applied` and whose output has all been received.
     pub fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
         let Some(conn) = self.conns.get_mut(&link).filter(|c| c.live && c.welcomed && c.end.is_none()) else { return };
         conn.watching.advance(&self.model, applied);

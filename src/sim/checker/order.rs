@@ -133,7 +133,7 @@ impl ClientChecker {
         if !self.settings.linearizable_reads {
             return number;
         }
-        let conn = self.conns.get_mut(&link).expect("keys name connections");
+        let conn = self.conns.get_mut(&link).expect("every key maps to a connection");
         let done = conn.next_commit.saturating_sub(conn.first_sequence) as usize;
         let becomes_one = |submit: &super::CheckedSubmit| match &submit.wanted {
             CheckedRequest::Do(ask) => ask.is_write() && submit.fate == SubmitOutcome::Sent,
@@ -151,7 +151,7 @@ impl ClientChecker {
     /// Takes the connection's request `sequence`, which must be its next one and not yet committed.
     fn take_submit(&mut self, link: CheckedConnId, sequence: u32, zxid: Zxid) -> (CheckedRequest, crate::model::Ids) {
         let refusals = self.settings.refusals;
-        let conn = self.conns.get_mut(&link).expect("keys name connections");
+        let conn = self.conns.get_mut(&link).expect("every key maps to a connection");
         let at = sequence.checked_sub(conn.first_sequence).map(|at| at as usize);
         let Some(submit) = at.and_then(|at| conn.submits.get(at)) else {
             violated("E8", format_args!("{zxid} answers request {sequence} of {link:?}, which was never sent or is done"))
@@ -214,7 +214,7 @@ impl ClientChecker {
             }
             ArchivedOp::Error { code } if code.to_native() == Code::SESSION_EXPIRED && hello.session != 0 => {
                 if self.model.is_open(hello.session) && hello.password_right {
-                    violated("G5", format_args!("{zxid} refuses session 0x{:x}, which is open", hello.session));
+                    violated("G5", format_args!("{zxid} rejects session 0x{:x}, which is open", hello.session));
                 }
             }
             op => violated("E8", format_args!("{zxid} answers {hello:?} with {}", shown(op))),
@@ -225,14 +225,14 @@ impl ClientChecker {
     fn check_session_owner(&self, session: i64, link: CheckedConnId, zxid: Zxid) {
         let conn = &self.conns[&link];
         if conn.session != session {
-            violated("E8", format_args!("{zxid} is for session 0x{session:x}, asked for in session 0x{:x}", conn.session));
+            violated("E8", format_args!("{zxid} is for session 0x{session:x}, but was requested in session 0x{:x}", conn.session));
         }
         if let Some((at, ConnEndReason::Moved)) = conn.end {
-            violated("G6", format_args!("{zxid} was asked over a connection that lost session 0x{session:x} at {at}"));
+            violated("G6", format_args!("{zxid} was requested on a connection that lost session 0x{session:x} at {at}"));
         }
     }
 
-    /// Executes a write and compares.
+    /// Executes a write on the model and compares the outcome with the transaction.
     fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &SimRequest, ids: &crate::model::Ids) -> ModelOutcome {
         let zxid = txn.zxid.to_native();
         let open = self.model.is_open(session) || self.is_local(session);
@@ -283,7 +283,7 @@ impl ClientChecker {
         match (ask, change) {
             (SimRequest::Create { path: requested, mode, .. }, ArchivedChange::Create { path, .. }) if mode.is_sequential() => {
                 self.judged.sequential += 1;
-                // A parent made by the same multi has no counter yet: it starts at 0 there.
+                // A parent created by the same multi has no counter yet, so it starts at 0.
                 let above = parent(path).unwrap_or("/");
                 let czxid = self.model.parent_counter(path).map_or(self.model.zxid(), |(czxid, _)| czxid);
                 self.sequences.made(requested, path, above, czxid);
@@ -354,7 +354,7 @@ fn same_change(expected: &ModelChange, change: &ArchivedChange<'_>) -> Result<()
     }
 }
 
-/// None stands for the open list.
+/// Compares ACLs. `None` stands for the open ACL.
 fn same_acl(expected: &[Acl], list: &ArchivedAcl<'_>) -> bool {
     match list.as_ref() {
         None => matches!(expected, [one] if one.perms == 31 && one.scheme == "world" && one.id == "anyone"),

@@ -12,12 +12,12 @@ use falconer_wire::response::ReplyHeader;
 use falconer_wire::zxid::Zxid;
 use std::rc::Rc;
 
-/// How a handshake ended.
+/// The outcome of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckedHandshake {
     /// The session, new or resumed, and its timeout.
     Open { session: i64, timeout_ms: i32, password: [u8; 16] },
-    /// The session is gone.
+    /// The session has expired.
     Expired,
 }
 
@@ -28,7 +28,7 @@ pub enum CheckedFrame {
         ask: Rc<SimRequest>,
         zxid: Zxid,
         err: Code,
-        /// The record behind the header.
+        /// The response body after the header.
         record: Vec<u8>,
     },
     Event {
@@ -41,7 +41,7 @@ pub enum CheckedFrame {
 }
 
 impl ClientChecker {
-    /// The first frame of a connection.
+    /// Checks the first frame of a connection, the handshake response.
     pub fn welcome(&mut self, link: CheckedConnId, frame: &[u8], now_ms: u64) -> CheckedHandshake {
         let Ok(response) = ConnectResponse::decode(frame) else { violated("G5", format_args!("a handshake answered with {frame:?}")) };
         let conn = self.conns.get_mut(&link).expect("a live connection");
@@ -51,7 +51,7 @@ impl ClientChecker {
         }
         if session == 0 {
             if hello.session == 0 {
-                violated("G5", format_args!("a new session was refused"));
+                violated("G5", format_args!("a new session was rejected"));
             }
             // The rejection of an unknown local session is committed before the session can be upgraded.
             if hello.password_right && self.model.is_open(hello.session) && !self.settings.local_sessions {
@@ -70,7 +70,7 @@ impl ClientChecker {
             if !conn.attached || conn.session != session {
                 violated("B6", format_args!("session 0x{session:x} was granted before it was committed"));
             }
-            self.model.session(session).expect("it was attached").password
+            self.model.session(session).expect("the session is attached").password
         };
         if response.password != password || response.timeout_ms <= 0 {
             violated("G5", format_args!("session 0x{session:x} has another password or timeout: {response:?}"));
@@ -81,7 +81,7 @@ impl ClientChecker {
         CheckedHandshake::Open { session, timeout_ms: response.timeout_ms, password }
     }
 
-    /// Any later frame.
+    /// Checks a frame after the handshake.
     pub fn frame(&mut self, link: CheckedConnId, frame: &[u8]) -> CheckedFrame {
         let mut reader = JuteReader::new(frame);
         let Ok(header) = ReplyHeader::decode(&mut reader) else { violated("E2", format_args!("a frame without a header: {frame:?}")) };
@@ -97,7 +97,7 @@ impl ClientChecker {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(ids) = conn.auths.pop_front() else { violated("E2", format_args!("auth response without a request: {header:?}")) };
         if header.err != Code::OK || header.zxid != 0 {
-            violated("E1", format_args!("digest credentials are always good: {header:?}"));
+            violated("E1", format_args!("digest credentials must always be accepted: {header:?}"));
         }
         conn.watching.authenticated(ids);
         CheckedFrame::Authenticated
@@ -127,22 +127,22 @@ impl ClientChecker {
     fn view(&mut self, link: CheckedConnId, zxid: Zxid, event: bool, ask: Option<&SimRequest>) {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         if zxid > self.model.zxid() {
-            violated("B6", format_args!("{zxid} was shown, committed is {}", self.model.zxid()));
+            violated("B6", format_args!("a client saw {zxid}, but the last committed zxid is {}", self.model.zxid()));
         }
         if zxid < conn.zxid {
             violated("E3", format_args!("{link:?} went back from {} to {zxid}", conn.zxid));
         }
         match conn.end {
             Some((at, ConnEndReason::Moved)) if zxid >= at => {
-                violated("G6", format_args!("{zxid} was shown over a connection that lost its session at {at}"));
+                violated("G6", format_args!("a client saw {zxid} on a connection that lost its session at {at}"));
             }
             Some((at, ConnEndReason::Closed)) if zxid >= at => {
-                violated("G5", format_args!("{zxid} was shown after the session closed at {at}"))
+                violated("G5", format_args!("a client saw {zxid} after its session closed at {at}"))
             }
             Some((at, ConnEndReason::ClosedHere))
                 if zxid > at || zxid == at && !event && !matches!(ask, Some(SimRequest::CloseSession | SimRequest::Replace)) =>
             {
-                violated("G5", format_args!("{zxid} was shown after the session closed at {at}"));
+                violated("G5", format_args!("a client saw {zxid} after its session closed at {at}"));
             }
             _ => {}
         }
@@ -174,7 +174,7 @@ impl ClientChecker {
         CheckedFrame::Reply { ask: waiting.ask, zxid, err: header.err, record: record.to_vec() }
     }
 
-    /// The reply to a write or a sync.
+    /// Checks the response to a write or a sync.
     fn ordered(&mut self, link: CheckedConnId, sequence: u32, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
         let refusals = self.settings.refusals;
@@ -191,7 +191,7 @@ impl ClientChecker {
                 violated("E5", format_args!("sync of {path}: {header:?} {record:?}"));
             }
             if zxid < waiting.after {
-                violated("E5", format_args!("sync answered at {zxid}, {} was shown before it was asked", waiting.after));
+                violated("E5", format_args!("sync completed at {zxid}, but a client saw {} before it was sent", waiting.after));
             }
             return;
         }
@@ -230,12 +230,12 @@ impl ClientChecker {
         self.acknowledged = self.acknowledged.max(zxid);
     }
 
-    /// The reply to a request that the shard answers by itself.
+    /// Checks the response to a request that the shard serves locally.
     fn local(&mut self, link: CheckedConnId, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
         if self.settings.linearizable_reads && zxid < waiting.after && !matches!(*waiting.ask, SimRequest::Ping) {
             let (ask, after) = (&waiting.ask, waiting.after);
-            violated("E5", format_args!("{ask:?} answered at {zxid}, {after} was shown before it was asked"));
+            violated("E5", format_args!("{ask:?} was served at {zxid}, but a client saw {after} before it was sent"));
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let mut ok = Vec::new();
@@ -275,7 +275,7 @@ impl ClientChecker {
     }
 }
 
-/// A read may leave a watch behind, as of the zxid at which it was answered.
+/// Registers the watch that a read sets, as of the zxid of its response.
 fn watch(conn: &mut CheckedConn, model: &crate::model::Model, ask: &SimRequest, err: Code) {
     match ask {
         SimRequest::GetData { path, watch: true } if err == Code::OK => conn.watching.register(model, path, CheckedWatchMode::Data),

@@ -5,12 +5,12 @@ use super::violated;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
-/// The last number given under each parent, which is a path and the zxid that created it.
+/// The last sequence number issued under each parent, keyed by the parent's path and czxid.
 #[derive(Default)]
 pub struct Sequences(BTreeMap<(String, Zxid), u64>);
 
 impl Sequences {
-    /// A sequential node was made: `requested` is the path without number.
+    /// Checks the name of a new sequential node. `requested` is the path without the number.
     pub fn made(&mut self, requested: &str, made: &str, parent: &str, parent_czxid: Zxid) {
         let suffix = made.strip_prefix(requested).unwrap_or("");
         let number = match suffix.parse::<u64>() {
@@ -23,13 +23,13 @@ impl Sequences {
         }
     }
 
-    /// The node is gone with all below it.
+    /// Drops the counters of a deleted subtree.
     pub fn tree_gone(&mut self, path: &str) {
         let inside = |at: &str| at.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         self.0.retain(|(at, _), _| !inside(at));
     }
 
-    /// The node is gone, and its counter with it.
+    /// Drops the counter of a deleted node.
     pub fn gone(&mut self, path: &str, czxid: Zxid) {
         self.0.remove(&(path.to_string(), czxid));
     }

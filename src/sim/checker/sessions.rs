@@ -7,10 +7,10 @@ use falconer_wire::zxid::Zxid;
 /// The owner and activity times of an open session.
 pub(super) struct CheckedSessionClock {
     pub owner: CheckedConnId,
-    /// When a whole request last arrived at a server in touch with the leader, and at any server.
+    /// Time at which a complete request last arrived at a server that could reach the leader.
     heard_ms: u64,
     heard_anywhere_ms: u64,
-    /// When a silence of at least the timeout ended.
+    /// End of the last period without requests that lasted at least the timeout.
     silent_until_ms: Option<u64>,
     timeout_ms: u64,
 }
@@ -42,12 +42,12 @@ impl ClientChecker {
                 conn.end = Some((zxid, ConnEndReason::Moved));
             }
         }
-        let conn = self.conns.get_mut(&link).expect("the connection asked");
+        let conn = self.conns.get_mut(&link).expect("the connection is registered");
         (conn.session, conn.attached) = (session, true);
         conn.zxid = conn.zxid.max(zxid);
     }
 
-    /// The session ended at `zxid`; `by` is the connection that asked for it, if one did.
+    /// Records that the session ended at `zxid`. `by` is the connection that closed it, if any.
     pub(super) fn session_ended(&mut self, session: i64, by: Option<CheckedConnId>, zxid: Zxid, now_ms: u64) {
         let clock = self.clocks.remove(&session).expect("an open session has a clock");
         if by.is_none() {
@@ -69,7 +69,7 @@ impl ClientChecker {
         self.sequences = Sequences::default();
     }
 
-    /// How far a session's timeout on a server's clock may be off the real one, rounding at both ends included.
+    /// Returns the maximum error of a session timeout on a server's clock, including rounding at both ends.
     fn drift_ms(&self, clock: &CheckedSessionClock) -> u64 {
         match self.settings.drift_ppm {
             0 => 0,
@@ -85,7 +85,7 @@ impl ClientChecker {
             let (heard_ms, timeout_ms) = (clock.heard_ms, clock.timeout_ms);
             violated(
                 "G3",
-                format_args!("session 0x{session:x} expired at {now_ms} ms, heard of at {heard_ms} ms, timeout {timeout_ms} ms"),
+                format_args!("session 0x{session:x} expired at {now_ms} ms, last active at {heard_ms} ms, timeout {timeout_ms} ms"),
             );
         }
     }
@@ -101,7 +101,7 @@ impl ClientChecker {
         }
     }
 
-    /// How many sessions are open.
+    /// Returns the number of open sessions.
     pub fn open_sessions(&self) -> usize {
         self.clocks.len()
     }

@@ -73,7 +73,7 @@ impl CheckerFixture {
         CheckerFixture { checker, links: Vec::new(), next_xid: 1, sequences: Vec::new(), now_ms: 0 }
     }
 
-    /// With one client whose session is 1, created at zxid 1.
+    /// Creates a fixture with one client, whose session 1 was created at zxid 1.
     fn open() -> CheckerFixture {
         let mut case = CheckerFixture::new();
         let link = case.connect(0);
@@ -112,7 +112,7 @@ impl CheckerFixture {
         xid
     }
 
-    /// The next transaction: the connection's next request, in this session.
+    /// Commits the connection's next request as the next transaction of `session`.
     fn commit(&mut self, link: usize, session: i64, op: Op<'_>) -> Zxid {
         let sequence = self.sequences[link];
         self.sequences[link] += 1;
@@ -143,7 +143,7 @@ impl CheckerFixture {
         self.checker.frame(self.links[link], &frame[4..]);
     }
 
-    /// Client 0 creates the node and is told so.
+    /// Client 0 creates the node and receives the response.
     fn make(&mut self, path: &str, parent_creates: u32) -> Zxid {
         let xid = self.send(0, create(path));
         let zxid = self.commit(0, 1, created(path, 0, parent_creates));
@@ -151,13 +151,13 @@ impl CheckerFixture {
         zxid
     }
 
-    /// Client 0 changes a node and is not told.
+    /// Client 0 changes a node, without receiving the response.
     fn change(&mut self, path: &str, version: i32) -> (i32, Zxid) {
         let xid = self.send(0, set(path));
         (xid, self.commit(0, 1, was_set(path, version)))
     }
 
-    /// Client 0 reads at `zxid` and leaves a watch.
+    /// Client 0 reads at `zxid` and sets a watch.
     fn watch(&mut self, path: &str, zxid: Zxid) {
         let xid = self.send(0, get(path, true));
         let record = self.checker.model.read(zxid, ModelRequestContext { session: 1, ids: &[] }, &get(path, true)).unwrap();
@@ -269,7 +269,7 @@ fn reads_are_exact() {
     let xid = case.send(0, SimRequest::GetChildren { path: "/".into(), watch: false });
     let children = [&1i32.to_be_bytes()[..], &string("zookeeper")].concat();
     violates("E4", &mut case, |c| c.reply(0, xid, Zxid(2), Code::OK, &children));
-    // A client that lags reads the past, and exactly that.
+    // A lagging client must see exactly the state at its zxid.
     let mut case = CheckerFixture::open();
     let other = case.connect(0);
     case.commit(other, 2, Op::CreateSession { timeout_ms: 4000, password: PASSWORD });
@@ -373,7 +373,7 @@ fn sessions_end_in_time() {
     let mut case = CheckerFixture::open();
     case.checker.none_overdue(5000, 1000);
     violates("G4", &mut case, |c| c.checker.none_overdue(5001, 1000));
-    // A new leader starts the time anew.
+    // A new leader restarts the timeout.
     let mut case = CheckerFixture::open();
     case.now_ms = 2000;
     case.commit_at(Zxid::begin(1), Origin::default(), 0, Op::NewEpoch { leader: 1 });

@@ -25,7 +25,7 @@ pub enum CheckedWatchMode {
     Recursive,
 }
 
-/// An event that must come, or (when it is not certain which identities the server knew) may come.
+/// An expected event. It is optional if it is uncertain which identities the server knew.
 #[derive(Debug)]
 struct DueEvent {
     zxid: Zxid,
@@ -41,9 +41,9 @@ pub struct ExpectedWatches {
     due: VecDeque<DueEvent>,
     /// Events suppressed because the client may not read the node.
     hidden: Vec<(Zxid, Rc<str>)>,
-    /// Everything up to here is in `due` already.
+    /// Events up to this zxid have been collected in `due`.
     upto: Zxid,
-    /// The number of the first notice after it, while anything is watched.
+    /// The number of the first watch trigger after `upto`. Valid while any watch is registered.
     next_notice: u64,
     /// Events without a zxid, which a setWatches produces before its reply.
     caught_up: Vec<(i32, String)>,
@@ -67,7 +67,7 @@ impl ExpectedWatches {
         }
     }
 
-    /// An auth reply arrived: events sent from now on are filtered by these identities.
+    /// Handles an auth response. Later events are filtered by these identities.
     pub fn authenticated(&mut self, ids: Ids) {
         let before = std::mem::replace(&mut self.ids, ids);
         self.ids_before.get_or_insert(before);
@@ -107,7 +107,7 @@ impl ExpectedWatches {
         }
     }
 
-    /// Whether `path` is watched in one of `modes`; the one-shot one is used up.
+    /// Returns whether `path` is watched in one of `modes`, and removes the one-shot watch.
     fn consume(&mut self, path: &str, modes: u8, one_shot: u8) -> bool {
         let Some(have) = self.paths.get_mut(path) else { return false };
         let found = *have & modes != 0;
@@ -131,7 +131,7 @@ impl ExpectedWatches {
         }
     }
 
-    /// An event arrived. The caller has advanced to its zxid.
+    /// Checks a received event. The caller must have advanced to its zxid.
     pub fn event(&mut self, zxid: Zxid, kind: i32, path: &str) {
         while let Some(due) = self.due.pop_front() {
             if due.zxid == zxid && due.kind == kind && *due.path == *path {
@@ -139,15 +139,15 @@ impl ExpectedWatches {
             }
             if due.must {
                 let id = if due.zxid < zxid && *due.path != *path { "W7" } else { "W4" };
-                violated(id, format_args!("event {kind} of {path} at {zxid} came, due was {due:?}"));
+                violated(id, format_args!("received event {kind} of {path} at {zxid}, expected {due:?}"));
             }
         }
         let hidden = self.hidden.iter().any(|(at, of)| *at == zxid && **of == *path);
-        let (id, why) = if hidden { ("W6", "it may not be read") } else { ("W2", "no watch is registered") };
+        let (id, why) = if hidden { ("W6", "the client lacks read permission") } else { ("W2", "no watch is registered") };
         violated(id, format_args!("event {kind} of {path} at {zxid} is not due: {why}"));
     }
 
-    /// An event without a zxid arrived.
+    /// Records a catch-up event, which has no zxid.
     pub fn catch_up(&mut self, kind: i32, path: &str) {
         self.caught_up.push((kind, path.into()));
     }
@@ -155,7 +155,7 @@ impl ExpectedWatches {
     /// Asserts that no event is outstanding.
     pub fn none_due(&mut self, id: &str, zxid: Zxid) {
         if let Some(due) = self.due.iter().find(|due| due.must) {
-            violated(id, format_args!("{zxid} was shown, an event due before did not come: {due:?}"));
+            violated(id, format_args!("a client saw {zxid} without an earlier event: {due:?}"));
         }
         self.due.clear();
         self.hidden.clear();
@@ -164,7 +164,7 @@ impl ExpectedWatches {
         }
     }
 
-    /// A registration took effect at the zxid that was advanced to.
+    /// Registers a watch as of the current zxid.
     pub fn register(&mut self, model: &Model, path: &str, mode: CheckedWatchMode) {
         if self.paths.is_empty() {
             self.next_notice = model.notices_after(self.upto);
@@ -180,7 +180,7 @@ impl ExpectedWatches {
         *have |= bit;
     }
 
-    /// The modes that a WatcherType of the protocol names.
+    /// Returns the mode bits for a `WatcherType` of the protocol.
     fn named(kind: i32) -> u8 {
         match kind {
             1 => CHILD,

@@ -21,7 +21,7 @@ impl ClientChecker {
             let mut children = self.model.children(path);
             let differs = node.children().find(|name| children.next() != Some(name)).or(children.next());
             if let Some(name) = differs {
-                violated("B5", format_args!("{zxid}: child {name} of {path} is not on both sides"));
+                violated("B5", format_args!("{zxid}: child {name} of {path} is in only one of the model and the server"));
             }
         });
         if count != state.node_count() {
@@ -30,7 +30,7 @@ impl ClientChecker {
         let open = self.model.open_sessions().map(|(id, session)| (id, session.timeout_ms, session.password));
         let sessions = state.sessions().map(|(id, session)| (id, session.timeout_ms, session.password));
         if !open.eq(sessions) {
-            violated("B5", format_args!("{zxid}: other sessions are open: {:?}", state.sessions().collect::<Vec<_>>()));
+            violated("B5", format_args!("{zxid}: the open sessions differ from the model's: {:?}", state.sessions().collect::<Vec<_>>()));
         }
     }
 }

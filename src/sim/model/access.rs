@@ -79,7 +79,7 @@ pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
     if list.is_empty() { Err(Code::INVALID_ACL) } else { Ok(list) }
 }
 
-/// The id that `digest` credentials give.
+/// Returns the id for `digest` credentials.
 pub fn digest_id(credentials: &[u8]) -> String {
     let user: Vec<u8> = credentials.iter().copied().take_while(|byte| *byte != b':').collect();
     format!("{}:{}", String::from_utf8_lossy(&user), STANDARD.encode(Sha1::digest(credentials)))

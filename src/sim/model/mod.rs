@@ -20,7 +20,7 @@ pub type Ids = Rc<[AuthId]>;
 /// A stored access control list.
 pub type AclList = Rc<[Acl]>;
 
-/// The owner field of containers, and the mark of TTL nodes, whose low 40 bits are the time to live in ms.
+/// The owner field of containers. TTL nodes have a tag there, with the time to live in ms in the low 40 bits.
 const CONTAINER: i64 = i64::MIN;
 const TTL_MARK: i64 = 0xff00_0000_0000_0000_u64 as i64;
 const TTL_MS_MAX: i64 = 0xff_ffff_ffff;
@@ -52,7 +52,7 @@ struct ModelMembership {
     version: i64,
 }
 
-/// A session, open or not.
+/// An open or closed session.
 #[derive(Debug)]
 pub struct ModelSession {
     pub timeout_ms: i32,
@@ -100,7 +100,7 @@ pub struct Model {
     zxid: Zxid,
     time_ms: i64,
     notices: VecDeque<WatchTrigger>,
-    /// How many notices were dropped before the first one kept.
+    /// Number of watch triggers dropped before the first one kept.
     notices_before: u64,
     touched: Vec<TouchedEntry>,
     /// Entries with history that `forget` can drop, by zxid.
@@ -133,7 +133,7 @@ impl Default for Model {
 }
 
 impl Model {
-    /// The tree before the first transaction.
+    /// Creates the tree as it is before the first transaction.
     pub fn new() -> Model {
         let world = |perms| AclList::from([Acl { perms, scheme: "world".into(), id: "anyone".into() }]);
         let mut model = Model {
@@ -172,7 +172,7 @@ impl Model {
         self.zxid
     }
 
-    /// The next transaction. Everything until the next call happens at this zxid and time.
+    /// Begins the next transaction. All changes until the next call have this zxid and time.
     pub fn begin(&mut self, zxid: Zxid, time_ms: i64) {
         (self.zxid, self.time_ms) = (zxid, time_ms);
         self.commit_txn();
@@ -197,12 +197,12 @@ impl Model {
         self.sessions.insert(id, session).is_none()
     }
 
-    /// The session gets another timeout.
+    /// Updates the timeout of a resumed session.
     pub fn attach_session(&mut self, id: i64, timeout_ms: i32) {
         self.sessions.get_mut(&id).expect("checked by the caller").timeout_ms = timeout_ms;
     }
 
-    /// The session ends and its ephemerals go, in the order of their paths.
+    /// Closes the session and deletes its ephemeral nodes, in path order.
     pub fn close_session(&mut self, id: i64) {
         let session = self.sessions.get_mut(&id).expect("checked by the caller");
         session.closed = Some(self.zxid);
@@ -252,12 +252,12 @@ impl Model {
         }
     }
 
-    /// Names of the children that are there, in their order.
+    /// Returns the names of the existing children, sorted.
     pub fn children(&self, path: &str) -> impl Iterator<Item = &str> {
         self.nodes.get(path).into_iter().flat_map(|node| &node.children).map(|name| &**name)
     }
 
-    /// mzxid and pzxid of the node that was there at `zxid`.
+    /// Returns the mzxid and pzxid of the node as of `zxid`.
     pub fn changed_at(&self, path: &str, zxid: Zxid) -> Option<(Zxid, Zxid)> {
         self.at(path, zxid).map(|v| (v.stat.mzxid.into(), v.stat.pzxid.into()))
     }
@@ -267,7 +267,7 @@ impl Model {
         self.at(path, zxid).map(|v| &*v.acl)
     }
 
-    /// Whether the server may remove the node by itself now: an empty container that was used, or a TTL that ran out.
+    /// Whether the server may reap the node: it is an empty container that has had children, or its TTL has expired.
     pub fn may_reap(&self, path: &str) -> bool {
         self.now(path).is_some_and(|v| {
             let due = match v.owner {
@@ -349,7 +349,7 @@ impl Model {
         for touched in std::mem::take(&mut self.touched) {
             match touched {
                 TouchedEntry::Path(path) => {
-                    let node = self.nodes.get_mut(&path).expect("it was touched");
+                    let node = self.nodes.get_mut(&path).expect("a touched node exists");
                     while node.versions.pop_back_if(|(at, _)| *at == zxid).is_some() {}
                     undo(&mut node.children, &mut node.child_log, |at| at == zxid);
                     if node.versions.is_empty() {
@@ -357,7 +357,7 @@ impl Model {
                     }
                 }
                 TouchedEntry::Session(id) => {
-                    let session = self.sessions.get_mut(&id).expect("it was touched");
+                    let session = self.sessions.get_mut(&id).expect("a touched node exists");
                     undo(&mut session.ephemerals, &mut session.log, |at| at == zxid);
                 }
             }
@@ -365,7 +365,7 @@ impl Model {
         while self.notices.pop_back_if(|notice| notice.zxid == zxid).is_some() {}
     }
 
-    /// The number of the first notice after `zxid`, for [`Model::notice_at`].
+    /// Returns the number of the first watch trigger after `zxid`, for [`Model::notice_at`].
     pub fn notices_after(&self, zxid: Zxid) -> u64 {
         self.notices_before + self.notices.partition_point(|notice| notice.zxid <= zxid) as u64
     }
@@ -411,7 +411,7 @@ fn undo(set: &mut BTreeSet<Rc<str>>, log: &mut VecDeque<(Zxid, Rc<str>, bool)>, 
     }
 }
 
-/// The set as it was at `zxid`.
+/// Returns the set as of `zxid`.
 fn set_at(set: &BTreeSet<Rc<str>>, log: &VecDeque<(Zxid, Rc<str>, bool)>, zxid: Zxid) -> BTreeSet<Rc<str>> {
     let mut set = set.clone();
     for (_, name, came) in log.iter().rev().take_while(|(at, ..)| *at > zxid) {

@@ -76,7 +76,7 @@ impl Model {
 
     /// Replaces the tree with the fixed one and ends all sessions. No watches fire.
     pub(super) fn replace(&mut self) {
-        let servers = self.now(CONFIG).expect("it is always there").clone();
+        let servers = self.now(CONFIG).expect("a system node always exists").clone();
         let there: Vec<Rc<str>> = self
             .nodes
             .iter()
@@ -108,7 +108,7 @@ impl Model {
             Stat { mzxid: mzxid.min(self.zxid).into(), version, data_length: data.len() as i32, num_children: children, ..Stat::default() };
         stat.cversion = (creates as i32).wrapping_mul(2).wrapping_sub(children);
         if path == "/" {
-            // The session's node went just now.
+            // The session's ephemeral node is deleted by this transaction.
             stat.pzxid = self.zxid.into();
         }
         let mut node = ModelNodeVersion { data: Some(data.into()), acl: self.open.clone(), owner: 0, creates, stat };

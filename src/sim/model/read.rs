@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 impl Model {
-    /// The record of the reply to a read that was answered at `zxid`.
+    /// Returns the response body of a read served at `zxid`.
     pub fn read(&self, zxid: Zxid, asker: ModelRequestContext<'_>, ask: &SimRequest) -> Result<Vec<u8>, Code> {
         let mut out = Vec::new();
         self.answer(zxid, asker, ask, &mut out)?;
@@ -54,7 +54,7 @@ impl Model {
             SimRequest::GetEphemerals { prefix } => self.ephemerals(zxid, asker.session, prefix, out),
             SimRequest::GetAllChildrenNumber { path } => {
                 self.readable(zxid, asker, path)?;
-                // The root counts as below the empty path.
+                // The root counts as a descendant of the empty path.
                 write_i32(out, self.below(zxid, rooted(path)) as i32 + i32::from(path.is_empty()));
             }
             SimRequest::WhoAmI => {
@@ -121,7 +121,7 @@ impl Model {
     }
 }
 
-/// Reads take the empty path for the root.
+/// Maps the empty path to the root, as reads do.
 fn rooted(path: &str) -> &str {
     if path.is_empty() { "/" } else { path }
 }

@@ -17,7 +17,7 @@ use std::rc::Rc;
 
 const CONFIG: &str = "/zookeeper/config";
 
-/// One change that was made, with the Stat as of right after it.
+/// An applied change, with the `Stat` right after it.
 #[derive(Clone, Debug)]
 pub enum ModelChange {
     Create {
@@ -32,7 +32,7 @@ pub enum ModelChange {
     Delete {
         path: Rc<str>,
     },
-    /// The node and all below it.
+    /// A recursive delete.
     DeleteTree {
         path: Rc<str>,
     },
@@ -72,7 +72,7 @@ pub enum ModelOutcome {
 }
 
 impl ModelOutcome {
-    /// The error in the header of the reply, and its record.
+    /// Returns the response's error code and body.
     pub fn reply(&self) -> (Code, Vec<u8>) {
         let mut body = Vec::new();
         match self {
@@ -120,7 +120,7 @@ impl ModelChange {
         }
     }
 
-    /// The type of its result in a multi.
+    /// Returns the opcode of its result in a multi.
     fn kind(&self) -> i32 {
         match self {
             ModelChange::Create { with_stat: false, .. } | ModelChange::CreateSkipped { .. } => opcode::CREATE,
@@ -134,7 +134,7 @@ impl ModelChange {
     }
 }
 
-/// The version after one more change: -1 means "any" in requests and is skipped.
+/// Checks the expected version and returns the next one. Skips -1, which means "any" in requests.
 fn next(current: i32, expected: i32) -> Result<i32, Code> {
     if expected != -1 && expected != current {
         return Err(Code::BAD_VERSION);
@@ -143,7 +143,7 @@ fn next(current: i32, expected: i32) -> Result<i32, Code> {
     Ok(if next == -1 { 0 } else { next })
 }
 
-/// PathUtils.validatePath.
+/// Validates a path like ZooKeeper's `PathUtils.validatePath`.
 fn valid(path: &str) -> bool {
     let bad = |c: char| matches!(c as u32, 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..=0xffff | 0x10000..);
     path == "/" || path.starts_with('/') && !path[1..].split('/').any(|part| ["", ".", ".."].contains(&part)) && !path.chars().any(bad)
@@ -171,7 +171,7 @@ impl Model {
         let before = if refused.is_some() { &self.lists[1] } else { &self.lists[0] };
         match self.listed_after(asker, wish, before, refused) {
             Ok(listed) if refused.is_none() && listed == self.lists[1].servers => {
-                let config = self.now(CONFIG).expect("it is always there");
+                let config = self.now(CONFIG).expect("a system node always exists");
                 ModelOutcome::One(ModelChange::Members { data: config.data.clone(), stat: config.stat })
             }
             // The request is valid, but the servers have not applied it.
@@ -190,7 +190,7 @@ impl Model {
         if !self.reconfigures {
             return Err(Code::RECONFIG_DISABLED);
         }
-        let config = self.now(CONFIG).expect("it is always there");
+        let config = self.now(CONFIG).expect("a system node always exists");
         if wish.version != -1 && wish.version != before.version {
             return Err(Code::BAD_VERSION);
         }
@@ -210,7 +210,7 @@ impl Model {
     pub fn list(&mut self, listed: BTreeMap<u16, bool>) -> Rc<str> {
         let lines: String = listed.iter().map(|(server, observer)| ReconfigSpec::line(*server, *observer) + "\n").collect();
         let text: Rc<str> = format!("{lines}version={:x}", self.zxid).into();
-        let mut node = self.now(CONFIG).expect("it is always there").clone();
+        let mut node = self.now(CONFIG).expect("a system node always exists").clone();
         node.data = Some(text.as_bytes().into());
         (node.stat.version, node.stat.data_length) = (-1, text.len() as i32);
         (node.stat.mzxid, node.stat.mtime) = (self.zxid.into(), self.time_ms);
@@ -221,7 +221,7 @@ impl Model {
         text
     }
 
-    /// The server removes a container or TTL node.
+    /// Deletes a container or TTL node on behalf of the server.
     pub fn reap(&mut self, path: &str) {
         self.remove(&path.into());
     }
@@ -364,7 +364,7 @@ impl Model {
         Ok(ModelChange::Create { path, data, acl, owner, parent_creates, with_stat: op != opcode::CREATE, stat })
     }
 
-    /// createIfNotExists: Some if the node is there. A sequential one never is, so it is refused.
+    /// Handles createIfNotExists: returns `Some` if the node exists. Sequential modes are rejected.
     fn skip_create(&self, asker: ModelRequestContext<'_>, path: &str, mode: CreateMode) -> Result<Option<ModelChange>, Code> {
         if !matches!(mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
@@ -408,7 +408,7 @@ impl Model {
         if doomed.len() > (nodes_max as usize).max(1) {
             return Err(Code::NOT_EMPTY);
         }
-        let node = |path: &Rc<str>| self.now(path).expect("it was gathered");
+        let node = |path: &Rc<str>| self.now(path).expect("a collected node exists");
         if doomed.iter().map(node).any(|v| v.stat.num_children > 0 && !permits(&v.acl, asker.ids, access::DELETE)) {
             return Err(Code::NO_AUTH);
         }
@@ -416,7 +416,7 @@ impl Model {
         Ok(ModelChange::DeleteTree { path: path.into() })
     }
 
-    /// A node and all below it, children first and by name. The simulator's trees are not deep.
+    /// Collects a subtree, children first and sorted by name. Recursion is safe because the simulator's trees are shallow.
     fn gather(&self, path: &str, out: &mut Vec<Rc<str>>) {
         self.children(path).for_each(|name| self.gather(&format!("{path}/{name}"), out));
         out.push(path.into());
@@ -427,7 +427,7 @@ fn is_session(owner: i64) -> bool {
     owner != 0 && owner != CONTAINER && owner & !TTL_MS_MAX != TTL_MARK
 }
 
-/// The owner that a create asks for, or BADARGUMENTS. TTL nodes are enabled in the simulator.
+/// Returns the owner field for a create, or BADARGUMENTS. TTL nodes are enabled in the simulator.
 fn owner(session: i64, op: i32, mode: CreateMode, ttl_ms: i64) -> Result<i64, Code> {
     if mode.has_ttl() != (op == opcode::CREATE_TTL) || mode.has_ttl() && !(1..=TTL_MS_MAX).contains(&ttl_ms) {
         return Err(Code::BAD_ARGUMENTS);

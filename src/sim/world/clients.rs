@@ -126,7 +126,7 @@ impl World {
         let bytes: Vec<u8> = link.to_server.drain(..len).collect();
         let (server, incarnation, shard, conn) = (link.server, link.incarnation, link.shard, link.conn);
         let more = !link.to_server.is_empty();
-        let name = slot.client.link().expect("it is connected");
+        let name = slot.client.link().expect("the client is connected");
         if more {
             self.after(100, SimEvent::ToServer { client, generation });
         }

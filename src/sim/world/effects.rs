@@ -61,7 +61,7 @@ impl World {
         if known != Some(generation) {
             return;
         }
-        assert_eq!(frame_len(frame), Ok(Some(frame.len())), "a frame is whole");
+        assert_eq!(frame_len(frame), Ok(Some(frame.len())), "servers send complete frames");
         let message = PeerMessage::decode(&frame[4..]).expect("servers send messages");
         self.ghost.sends(server, peer, &message);
         if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.dice) {
@@ -97,14 +97,14 @@ impl World {
     pub(super) fn start_io(&mut self, server: u16) {
         let slow = self.slowness(server);
         let delay_us = (80 + self.dice.below(200) as u64) * slow;
-        let machine = self.machines.get_mut(&server).expect("it is there");
+        let machine = self.machines.get_mut(&server).expect("the machine exists");
         let Some(process) = &mut machine.process else { return };
         let incarnation = process.incarnation;
         if process.write.is_some() && !std::mem::replace(&mut process.writing, true) {
             self.after(delay_us, SimEvent::DiskDone { server, incarnation });
         }
         for lane in TaskLane::ALL {
-            let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("it was there");
+            let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("the process is running");
             let thread = process.thread(lane);
             if !thread.tasks.is_empty() && !std::mem::replace(&mut thread.busy, true) {
                 let takes_us = if lane == TaskLane::Journal { 2 * delay_us } else { (300 + self.dice.below(2000) as u64) * slow };
@@ -123,7 +123,7 @@ impl World {
             let Some(PendingLogWrite { op, slot, offset, frame }) = process.write.take() else { return };
             process.writing = false;
             let now = world.clock(server);
-            let fails = std::mem::take(&mut world.machines.get_mut(&server).expect("it is there").fail_next_write);
+            let fails = std::mem::take(&mut world.machines.get_mut(&server).expect("the machine exists").fail_next_write);
             let disk = &world.machines[&server].disk;
             let file = disk.open(&file_name(slot)).expect("the disk works").expect("the slot exists");
             if fails {
@@ -146,7 +146,7 @@ impl World {
             thread.busy = false;
             thread.worker.piece_bytes = *world.dice.pick(&SNAPSHOT_PIECES);
             let roll = world.dice.roll();
-            let machine = world.machines.get_mut(&server).expect("it is there");
+            let machine = world.machines.get_mut(&server).expect("the machine exists");
             if lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job) {
                 machine.disk.strike(machine.disk.ops() + 1 + roll % 3, DiskFault::Error(Errno::EIO));
             }

@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// Schedules the deposing of a new leader during [`Fault::Usurp`]: sometimes before its first batch, sometimes after it has served
+    /// Schedules the deposing of a new leader during [`SimFault::Usurp`]: sometimes before its first batch, sometimes after it has served
     /// requests.
     pub(super) fn usurp(&mut self, server: u16, epoch: u32) {
         if self.usurped_until_us > self.now_us && self.usurped_epoch < epoch && !self.faults_over {
@@ -279,7 +279,7 @@ impl World {
         }
     }
 
-    /// During [`Fault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
+    /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
     /// one. The other servers lose their unsynced writes.
     pub(super) fn usurp_between(&mut self, server: u16, heard_us: u64) {
         if self.usurped_until_us > self.now_us && !self.faults_over && self.dice.chance(20) {
@@ -322,7 +322,7 @@ impl World {
         }
     }
 
-    /// During [`Fault::Interrupt`], kills a server right after it installs a snapshot, or soon afterwards.
+    /// During [`SimFault::Interrupt`], kills a server right after it installs a snapshot, or soon afterwards.
     pub(super) fn interrupt(&mut self, server: u16) {
         if self.interrupted_until_us > self.now_us && self.dice.chance(40) && !self.faults_over {
             let most_us = *self.dice.pick(&[10, 300, 5000]);
