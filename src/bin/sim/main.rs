@@ -1,6 +1,6 @@
-//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first violation it
-//! reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants` checks that
-//! each known bug is detected.
+//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first
+//! violation it reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants`
+//! checks that each known bug is detected.
 
 mod mutants;
 mod shrink;
@@ -34,7 +34,7 @@ struct SimArgs {
     /// Threads that run seeds.
     #[arg(long, default_value_t = 1)]
     threads: u64,
-    /// Run only seeds with this scenario; see `sim::scenario`.
+    /// Run only seeds with this scenario; see `falconer_sim::scenario`.
     #[arg(long, value_parser = story)]
     story: Option<Scenario>,
     /// Run the plan in this file instead of seeds.

@@ -44,7 +44,7 @@ pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
         seeds.sort_unstable();
         match (seeds.len() == caught.len(), seeds.get(seeds.len() / 2)) {
             (true, Some(median)) => {
-                println!("{name} noticed after {median} seeds (at most {}), {after:.1} s: {what}", seeds[seeds.len() - 1])
+                println!("{name} detected after {median} seeds (at most {}), {after:.1} s: {what}", seeds[seeds.len() - 1])
             }
             _ => println!("{name} SURVIVES {} of {} hunts, {after:.1} s: {what}", caught.len() - seeds.len(), caught.len()),
         }
@@ -55,7 +55,7 @@ pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
             survivors.push(*name);
         }
     }
-    println!("{} of {} mutants noticed; survivors: {survivors:?}", MUTANTS.len() - survivors.len(), MUTANTS.len());
+    println!("{} of {} mutants detected; survivors: {survivors:?}", MUTANTS.len() - survivors.len(), MUTANTS.len());
     std::process::exit(i32::from(!survivors.is_empty()));
 }
 
