@@ -58,7 +58,7 @@ pub enum ClientEvent<'a> {
     /// The session has expired or the password is wrong. No further events follow.
     Expired,
     Reply(ClientReply<'a>),
-    /// A watch fired; `kind` is a constant from `wire::record::event`.
+    /// A watch fired; `kind` is a constant from `falconer_wire::record::event`.
     Watch {
         kind: i32,
         path: &'a str,
