@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn authentication_may_overtake_and_nothing_else() {
+    fn only_auth_responses_may_arrive_out_of_order() {
         let mut session = connected();
         session.send(&exists("/a"));
         session.send(&Request::Auth { scheme: "digest".into(), credentials: Some(b"u:p") });

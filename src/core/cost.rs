@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beyond_the_common_share_everybody_has_a_small_one() {
+    fn each_client_keeps_a_small_budget_beyond_the_shared_one() {
         assert!(may_take(9, 10, 0, u64::MAX));
         assert!(may_take(10, 10, 0, SMALL_SHARE) && may_take(10, 10, SMALL_SHARE - 1, 1));
         assert!(!may_take(10, 10, 0, SMALL_SHARE + 1) && !may_take(10, 10, 1, SMALL_SHARE));

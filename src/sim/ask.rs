@@ -335,7 +335,7 @@ mod tests {
 
     /// The server decodes every request as the client meant it.
     #[test]
-    fn the_server_reads_what_clients_write() {
+    fn the_server_decodes_the_clients_requests() {
         let path = || "/a".to_string();
         let acl = || vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
         let create = |op, mode| SimRequest::Create { op, path: path(), data: Some(vec![1]), acl: acl(), mode, ttl_ms: 5 };

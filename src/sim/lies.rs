@@ -250,7 +250,7 @@ mod tests {
     use falconer_core::zab::message::frame_len;
 
     #[test]
-    fn most_lies_are_messages() {
+    fn most_faulty_frames_decode() {
         let known = ProtocolFacts {
             cluster: 7,
             epoch: 3,

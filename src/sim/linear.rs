@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_answers_too() {
+    fn error_responses_are_checked_too() {
         let failed = |call, called| op(call, called, called + 1, RegisterReply::Failed);
         assert_eq!(
             check(&[failed(RegisterCall::Delete, 1), failed(RegisterCall::Set(1), 3), op(RegisterCall::Create(2), 5, 6, DONE)]),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_may_have_happened_once_or_never() {
+    fn an_operation_without_a_response_happened_at_most_once() {
         let create = op(RegisterCall::Create(1), 1, 2, DONE);
         let set = lost(RegisterCall::Set(2), 3);
         assert_eq!(check(&[create, set, read(5, 6, Some(1)), read(7, 8, Some(2))]), LinearizabilityVerdict::Linearizable);
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "E1: register 0 is not linearizable")]
-    fn a_window_is_judged_when_the_run_ends() {
+    fn a_window_is_checked_when_the_run_ends() {
         let mut registers = Registers::default();
         assert_eq!(registers.path(), "/register-0");
         let create = registers.call(RegisterCall::Create(1));

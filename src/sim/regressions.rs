@@ -59,7 +59,7 @@ mod tests {
     use crate::world;
 
     #[test]
-    fn what_was_mended_stays_so() {
+    fn regression_plans_pass() {
         let kept = all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("regressions")).unwrap();
         assert!(!kept.is_empty());
         for (name, Regression { plan, .. }) in kept {

@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_story_is_told_within_its_time() {
+    fn every_scenario_starts_within_the_run() {
         for story in STORIES {
             for seed in 0..50 {
                 let mut plan = SimPlan { faults: Vec::new(), voters: 3, ..SimPlan::of_seed(seed) };

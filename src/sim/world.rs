@@ -837,7 +837,7 @@ mod tests {
 
     /// A graceful stop of a leader or a follower leaves no committed request without a response.
     #[test]
-    fn who_stops_leaves_no_request_unanswered() {
+    fn a_graceful_stop_leaves_no_request_unanswered() {
         let unanswered = |server, fault: fn(u16, u64) -> SimFault| -> u64 {
             (0..4).map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered).sum()
         };
@@ -848,7 +848,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_repeats_itself() {
+    fn a_seed_is_deterministic() {
         assert_eq!(run(SimPlan::of_seed(42)), run(SimPlan::of_seed(42)));
     }
 }

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_submit_is_read_with_care() {
+    fn a_forwarded_request_is_validated() {
         let record = |submit: SubmitRequest<'_>| {
             let mut bytes = Vec::new();
             ToSequencer::Submit(submit).encode(&mut bytes);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_announced_arrives() {
+    fn the_announced_snapshot_is_accepted() {
         let ((from, pointer), disk) = (sender(), SimDisk::new(2));
         let mut incoming = IncomingSnapshot::create(&disk, 5, pointer).unwrap();
         send(&from, &pointer, &mut incoming, 3);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused_and_removed() {
+    fn a_mismatching_snapshot_is_rejected_and_removed() {
         let (from, pointer) = sender();
         for (what, announced) in [
             ("digest", SnapshotPointer { digest: pointer.digest ^ 1, ..pointer }),

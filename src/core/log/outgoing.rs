@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_any_size_make_the_file() {
+    fn chunks_of_any_size_reassemble_the_file() {
         let (disk, pointer) = disk();
         for piece in [1, 7, 64, 80, 100, 4096] {
             assert_eq!(fetch(&disk, &pointer, piece), Ok(disk.contents(&pointer.file_name())));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damaged_file_is_ever_sent_whole() {
+    fn a_corrupt_file_is_never_sent_completely() {
         let (disk, pointer) = disk();
         for at in 0..pointer.bytes {
             for piece in [33, 4096] {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_fetch_beside_each_other_and_go_on_where_they_were() {
+    fn peers_fetch_concurrently_and_resume() {
         let (disk, pointer) = disk();
         let file = disk.contents(&pointer.file_name());
         let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 90]);

@@ -290,7 +290,7 @@ mod tests {
 
     /// Checks the layout documented in `docs/internals/data-files.md`.
     #[test]
-    fn every_field_has_its_place() {
+    fn fields_are_at_their_documented_offsets() {
         let mut expected = [0; SEGMENT_HEADER_BYTES];
         let fields: [(usize, u64); 9] =
             [(0, u64::from(SEGMENT_MAGIC) | 1 << 32), (8, 1), (24, 2), (32, 3), (40, 4), (48, 5), (56, 6), (64, 7), (80, 9)];
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_belongs_to_one_place_and_generation() {
+    fn a_mark_is_bound_to_its_location_and_generation() {
         let local = LocalHeader::new(&header(), 8192, 0, LogLocation { sequence: 3, offset: 8192 });
         let last = LogPosition { zxid: Zxid(6), chain: 7 };
         let mut mark = local.mark(last);

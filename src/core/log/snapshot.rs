@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_that_cannot_be_read_back_fails_at_once() {
+    fn an_unreadable_chunk_fails_at_once() {
         let disk = SimDisk::new(1);
         let mut file = SnapshotFile::create(&disk, 5, LogPosition { zxid: Zxid::new(1, 7), chain: 9 }).unwrap();
         disk.strike_read((WRITE_BYTES / READ_BACK_BYTES) as u64);

@@ -316,7 +316,7 @@ mod tests {
 
     /// Checks the layout documented in `docs/internals/data-files.md`.
     #[test]
-    fn every_field_has_its_place() {
+    fn fields_are_at_their_documented_offsets() {
         let mut block = [0xff; BLOCK_BYTES];
         first().encode(&mut block);
         let mut expected = [0; BLOCK_BYTES];
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_has_written_is_refused() {
+    fn a_newer_format_is_rejected() {
         let disk = SimDisk::new(1);
         Superblock { version: version::NEWEST + 1, ..first() }.write(&disk, 1).unwrap();
         assert_eq!(Superblock::read(&disk), Err(SuperblockError::Version(u32::from(version::NEWEST) + 1)));
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_or_short_is_made_again() {
+    fn a_missing_or_short_file_is_recreated() {
         for name in FILES {
             let disk = SimDisk::new(1);
             first().write(&disk, 1).unwrap();

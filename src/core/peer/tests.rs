@@ -79,7 +79,7 @@ fn session() -> (SessionKeys, SessionKeys) {
 }
 
 #[test]
-fn two_servers_get_to_know_each_other() {
+fn two_servers_complete_the_handshake() {
     for secret in [secret(), PeerSecretKey::none()] {
         assert_eq!(shake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     }
@@ -89,7 +89,7 @@ fn two_servers_get_to_know_each_other() {
 
 /// Adjacent releases connect until the ensemble switches to a version that only the newer one reads.
 #[test]
-fn an_older_release_is_let_in_until_the_ensemble_has_gone_over() {
+fn an_older_release_is_accepted_until_the_ensemble_upgrades() {
     let older = |server| PeerHello { reads: 1, ..us(server) };
     let gone_over = |server| PeerHello { uses: 2, ..us(server) };
     assert_eq!(shake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
@@ -106,7 +106,7 @@ fn an_older_release_is_let_in_until_the_ensemble_has_gone_over() {
 }
 
 #[test]
-fn every_refusal_is_told_apart_and_told_to_the_other_side() {
+fn every_rejection_is_distinct_and_reported_to_the_peer() {
     let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));
     let stray = PeerHello { cluster: 5, ..us(2) };
     let wrong = PeerSecretKey::new(b"another secret of some length", None);
@@ -126,7 +126,7 @@ fn every_refusal_is_told_apart_and_told_to_the_other_side() {
 }
 
 #[test]
-fn who_dials_refuses_too() {
+fn the_dialler_also_rejects() {
     // A listener that claims a different id, and one that uses a newer version.
     let answer = |change: &dyn Fn(&mut Vec<u8>)| {
         let (dials, first) = dial(us(3), 1, secret());
@@ -150,7 +150,7 @@ fn who_dials_refuses_too() {
 }
 
 #[test]
-fn little_is_read_of_a_stranger() {
+fn input_from_an_unauthenticated_peer_is_bounded() {
     for garbage in [&b"GET / HTTP/1.1\r\n"[..], &[0; 500], &[0xff; 500], b"FPRF................................."] {
         let mut side = Side::new(PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]));
         assert!(side.hear(&mut garbage.to_vec(), 100).is_empty(), "no response to another protocol");
@@ -163,7 +163,7 @@ fn little_is_read_of_a_stranger() {
 }
 
 #[test]
-fn what_was_said_on_one_connection_is_of_no_use_on_another() {
+fn a_handshake_cannot_be_replayed() {
     let mut heard = Vec::new();
     let (dials, first) = dial(us(2), 1, secret());
     let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
@@ -180,7 +180,7 @@ fn what_was_said_on_one_connection_is_of_no_use_on_another() {
 }
 
 #[test]
-fn a_mirror_knows_no_secret() {
+fn a_reflected_proof_is_rejected() {
     // The listener responds with a forged Hello and reflects the dialler's proof.
     let mut dials = Side::new(dial(us(2), 1, secret()).0);
     let mut mirror = Vec::new();
@@ -213,7 +213,7 @@ fn no_bit_of_a_handshake_can_be_changed() {
 }
 
 #[test]
-fn within_tls_a_certificate_and_the_session_count_too() {
+fn the_handshake_is_bound_to_the_tls_certificate_and_session() {
     let meet = |bindings: [u8; 2], vouched: Result<Vec<u16>, BadCertificate>| {
         let ((mut dials, first), mut listens) = (dial(us(2), 1, secret()), PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]));
         dials.within(TlsBinding { binding: [bindings[0]; 32], vouched: Ok(vec![1]) });
@@ -293,7 +293,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn messages_arrive_as_they_were_sent_however_they_are_cut(
+    fn messages_arrive_intact_however_the_stream_is_split(
         messages in prop::collection::vec(any_message(), 1..12), pieces in prop::collection::vec(1..20_000usize, 1..20)
     ) {
         let (mut from, to) = session();
@@ -322,7 +322,7 @@ proptest! {
 }
 
 #[test]
-fn nothing_can_be_repeated_left_out_swapped_or_sent_back() {
+fn frames_cannot_be_replayed_dropped_reordered_or_reflected() {
     let messages = [Sent::new(b"first", b""), Sent::new(b"second", &[7; 5000]), Sent::new(b"third", b"")];
     let read = |order: &[usize]| {
         let (mut from, to) = session();
@@ -352,7 +352,7 @@ fn after_a_bad_frame_nothing_is_read_any_more() {
 }
 
 #[test]
-fn pings_say_nothing_and_count() {
+fn pings_yield_no_message_but_advance_the_sequence() {
     let (mut from, to) = session();
     let ping = |seal: &mut FrameMac| {
         let (before, mac) = frame_around(seal, PING, &[]);
@@ -366,7 +366,7 @@ fn pings_say_nothing_and_count() {
 }
 
 #[test]
-fn lengths_that_no_message_has_are_refused_before_there_is_room_for_them() {
+fn invalid_lengths_are_rejected_before_allocating() {
     let lengths = |batch: u32, len: u32| {
         let bytes = [batch.to_le_bytes(), len.to_le_bytes()].concat();
         deliver(&mut FrameReceiver::new(session().1.receive), &bytes, &[100]).1
@@ -380,7 +380,7 @@ fn lengths_that_no_message_has_are_refused_before_there_is_room_for_them() {
 }
 
 #[test]
-fn batches_in_a_stream_go_where_the_log_will_write_them_from() {
+fn batches_are_received_into_log_buffers() {
     let (mut from, to) = session();
     let messages: Vec<Sent> = (0..10).map(|i| Sent::new(&[i; 21], &[i; 200_000])).collect();
     let bytes: Vec<u8> = messages.iter().flat_map(|message| message.sealed(&mut from.send)).collect();

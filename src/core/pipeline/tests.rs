@@ -165,7 +165,7 @@ fn a_write_is_seen_by_every_shard_once_it_is_answered() {
 }
 
 #[test]
-fn reads_wait_for_the_sessions_own_writes_and_nobody_elses() {
+fn reads_wait_only_for_their_own_sessions_writes() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     for (xid, request) in [(10, create("/a")), (11, get("/a", false)), (12, set("/a", 0)), (13, Request::Ping), (14, get("/a", false))] {
@@ -342,7 +342,7 @@ fn bad_input_hurts_only_its_sender() {
 }
 
 #[test]
-fn a_four_letter_word_is_answered_and_closed() {
+fn a_four_letter_command_is_answered_and_closed() {
     let mut server = SoloServer::new();
     let client = server.open(1);
     server.shards[1].receive(client.conn, b"ruok\n");

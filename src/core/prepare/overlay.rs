@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_session_owns_and_what_is_below_a_node() {
+    fn lookup_by_owner_and_by_subtree() {
         let mut overlay = Overlay::default();
         let paths = ["/a", "/a/b", "/a/b/c", "/a-", "/a0", "/ab"];
         (1..).zip(paths).for_each(|(zxid, path)| overlay.set(path, Zxid(zxid), node(1)));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_a_long_multi_is_given_back() {
+    fn the_capacity_of_a_long_multi_is_released() {
         let mut overlay = Overlay::default();
         (0..3 * RETAINED_CAPACITY).map(|n| format!("/{n}")).for_each(|path| overlay.set(&path, Zxid(1), node(1)));
         overlay.applied(Zxid(1));

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_below_is_covered_and_nothing_beside() {
+    fn a_removal_covers_descendants_but_not_siblings() {
         let mut removals = BulkRemovals::default();
         removals.remove_below("/a/b", Zxid(5), 10);
         removals.remove_below("/a/b-", Zxid(6), 1);

@@ -153,7 +153,7 @@ mod tests {
     use falconer_wire::record::AuthId;
 
     #[test]
-    fn the_longest_are_forgotten_first() {
+    fn the_largest_identities_are_evicted_first() {
         let (asker, ids) = (Origin::default(), |bytes| Identities::new(vec![AuthId { scheme: "digest".into(), id: "i".repeat(bytes) }]));
         let mut clients = ClientIdentities::default();
         (1..9).for_each(|session| clients.tell(-session, &asker, ids(100)));

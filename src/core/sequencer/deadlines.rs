@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_has_not_drained_its_sockets_expires_nobody() {
+    fn no_session_expires_until_its_shard_has_drained_its_sockets() {
         let mut d = SessionDeadlines::new(2, 1000);
         d.turn(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_in_the_loop_counts_against_nobody() {
+    fn an_event_loop_pause_does_not_count_toward_timeouts() {
         let mut d = SessionDeadlines::new(1, 1000);
         let ours = d.turn(0);
         d.start(1, 100, SessionHolder::Shard(0), ours);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn another_server_speaks_for_its_sessions_while_it_is_linked() {
+    fn expiry_waits_for_the_report_of_a_connected_server() {
         let mut d = SessionDeadlines::new(1, 1000);
         d.turn(0);
         d.start(1, 100, SessionHolder::Server(2), 0);

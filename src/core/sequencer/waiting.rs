@@ -257,7 +257,7 @@ mod tests {
     use falconer_wire::request::opcode;
 
     #[test]
-    fn what_is_done_no_longer_counts() {
+    fn completed_requests_release_their_bytes() {
         let mut forwarded = ForwardedRequests::default();
         forwarded.sent(0, 7, 1, vec![0; 100], None);
         forwarded.sent(1, 7, 1, vec![0; 50], None);
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_took_with_it_is_found_or_sent_again_in_order() {
+    fn undecided_requests_are_resolved_or_resubmitted_in_order() {
         let (mut forwarded, mut undecided) = (ForwardedRequests::default(), UndecidedRequests::default());
         let record = |conn, sequence, opcode| {
             let submit =

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_come_in_order_and_end_at_what_is_missing() {
+    fn output_is_ordered_and_stops_at_a_placeholder() {
         let (mut backlog, part) = (OutputBacklog::default(), |byte| Some(vec![byte]));
         [part(1), None, part(3), None, part(5)].into_iter().for_each(|part| backlog.push(part));
         assert_eq!((backlog.take(), backlog.take(), backlog.is_ready()), (vec![1], vec![], false));

@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_cut_by_length() {
+    fn frames_are_split_by_length() {
         let open = conn(ConnPhase::Open);
         assert_eq!(frame(&open, &[0, 0, 0]), "Partial");
         assert_eq!(frame(&open, &[0, 0, 0, 2, 9]), "Partial");
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_handshake_little_is_believed() {
+    fn frames_before_the_handshake_have_a_small_limit() {
         let new = conn(ConnPhase::Handshake);
         assert_eq!(frame(&new, b"ruok\n"), "FourLetter([114, 117, 111, 107], [])");
         assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01"), "Partial");
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn receiving_stops_and_goes_on_at_the_bounds() {
+    fn receiving_pauses_and_resumes_at_the_limits() {
         let mut conn = conn(ConnPhase::Open);
         let may = |conn: &ClientConn| conn.may_execute(&ShardLimits::default(), OUTPUT_BYTES_MAX);
         conn.input.add(&vec![0; INPUT_SLACK_BYTES]);

@@ -96,7 +96,7 @@ mod tests {
     use falconer_wire::zxid::Zxid;
 
     #[test]
-    fn reads_take_as_long_as_their_turn() {
+    fn read_latency_is_that_of_the_loop_iteration() {
         let mut meter = LatencyMeter::default();
         meter.prompt(opcode::EXISTS);
         meter.late(opcode::CREATE, 60);

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_holds_over_time_for_those_whom_it_is_about() {
+    fn a_rate_limit_holds_over_time_for_matching_clients() {
         let read = Request::GetData { path: "/app/x".into(), watch: false };
         let write = Request::Delete { path: "/app/x".into(), version: -1 };
         let rate = |whose| RateLimit { whose, requests_per_s: 0, writes_per_s: 100, bytes_per_s: 0 };
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_told_until_when() {
+    fn a_throttled_request_gets_a_retry_time() {
         let rates =
             RateLimiter::new(vec![RateLimit { whose: RateScope::Path("/".into()), requests_per_s: 10, writes_per_s: 0, bytes_per_s: 0 }]);
         let request = frame(&Request::Sync { path: "/a".into() });

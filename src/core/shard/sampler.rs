@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_stand_for_all_and_stay_few() {
+    fn samples_are_representative_and_bounded() {
         let mut sampler = RequestSampler::default();
         ask(&mut sampler, 100, 400);
         let (few, _) = sampler.drain();
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_what_it_is_about() {
+    fn a_sample_describes_its_request() {
         let path = |request: &Request<'_>| {
             let mut frame = Vec::new();
             request.encode_frame(1, &mut frame);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_writes_and_the_dearest_reads_are_kept_until_their_turn_ends() {
+    fn the_slowest_writes_and_costliest_reads_are_kept_until_the_iteration_ends() {
         let mut sampler = RequestSampler::default();
         for us in (1..=100).map(|us| us * 37 % 101) {
             if sampler.is_slow(1000 * us) {

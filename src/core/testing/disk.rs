@@ -450,7 +450,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_synced_survives_and_the_rest_may_not() {
+    fn only_synced_writes_are_sure_to_survive() {
         let (mut lost, mut kept, mut torn) = (0, 0, 0);
         for seed in 0..100 {
             let disk = SimDisk::new(seed);
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_forgets_and_the_next_one_lies() {
+    fn a_failed_sync_loses_writes_and_the_next_one_succeeds() {
         let disk = SimDisk::new(1);
         let file = disk.create("a").unwrap();
         disk.sync_names().unwrap();

@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn an_inconsistent_change_is_skipped() {
         let mut state = TreeState::new(true);
         assert!(!apply(&mut state, OwnedOp::CreateSession(7)));
         assert!(!apply(&mut state, OwnedOp::Multi(vec![create("/a", 0, 1), create("/a/e", 7, 1)])));

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn things_go_with_the_last_version_that_reaches_them() {
+    fn objects_are_freed_with_the_last_version_that_reaches_them() {
         let (mut versions, mut doomed) = (VersionTracker::<(), (u64, char)>::new(), Vec::new());
         let first = versions.publish(1, ());
         versions.retire((1, 'a'));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_version_has_gathered_goes_a_part_at_a_time() {
+    fn garbage_of_a_version_is_freed_incrementally() {
         let (mut versions, mut doomed) = (VersionTracker::<(), u64>::new(), Vec::new());
         versions.publish(1, ());
         (0..9000).for_each(|what| versions.retire(what));

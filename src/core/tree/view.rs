@@ -432,7 +432,7 @@ mod tests {
     /// Shows that the previous test would detect a version freed too early, by reading a version without holding it.
     #[cfg(not(asan))]
     #[test]
-    fn a_version_that_nobody_holds_does_not_stay_whole() {
+    fn an_unreferenced_version_is_reclaimed() {
         let mut state = TreeState::new(false);
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
         apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());

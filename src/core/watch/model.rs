@@ -318,7 +318,7 @@ fn a_bounded_search_leaves_deep_watches_to_their_connections() {
 }
 
 #[test]
-fn a_deletion_is_told_once_and_uses_up_both_watches() {
+fn a_deletion_fires_once_and_removes_both_watches() {
     let mut watches = Watches::new([0; 16]);
     for kind in [WatchKind::Data, WatchKind::Child] {
         watches.add("/a/b", ConnId(1), kind);

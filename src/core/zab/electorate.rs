@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_change_is_under_way_both_lists_count() {
+    fn a_reconfiguration_needs_quorums_of_both_memberships() {
         let mut electorate = VoterConfig::new(list(0, 1..=3));
         electorate.proposed = Some(list(7, 3..=5));
         assert!(!electorate.is_quorum(|s| s <= 3) && !electorate.is_quorum(|s| s >= 3) && electorate.is_quorum(|s| s >= 2));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_counts_no_more() {
+    fn a_truncated_membership_no_longer_applies() {
         let mut electorate = VoterConfig::new(list(3, 1..=3));
         electorate.proposed = Some(list(7, 4..=4));
         electorate.forget_after(Zxid(7));

@@ -80,7 +80,7 @@ fn short_and_long_frames_are_refused() {
 }
 
 #[test]
-fn counts_and_lengths_that_lie_are_refused() {
+fn wrong_counts_and_lengths_are_rejected() {
     assert_eq!(frame_len(&u32::MAX.to_le_bytes()), Err(PeerDecodeError::Length(u32::MAX as usize)));
     assert_eq!(frame_len(&[0; 4]), Err(PeerDecodeError::Length(0)));
     let mut touch = vec![11];
@@ -259,7 +259,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn whatever_is_said_is_heard(draw in draw()) {
+    fn arbitrary_messages_round_trip(draw in draw()) {
         let frame = draw.frame();
         prop_assert_eq!(frame_len(&frame), Ok(Some(frame.len())));
         prop_assert_eq!(PeerMessage::decode(&frame[4..]), Ok(draw.message()));
@@ -267,7 +267,7 @@ proptest! {
     }
 
     #[test]
-    fn what_was_changed_on_the_way_is_refused_or_another_message(
+    fn a_corrupted_message_is_rejected_or_decodes_differently(
         draw in draw(),
         mishaps in prop::collection::vec(mishap(), 1..4),
     ) {
@@ -283,7 +283,7 @@ proptest! {
     }
 
     #[test]
-    fn a_length_that_was_changed_never_reaches_beyond_what_is_there(draw in draw(), mishap in mishap(), more in 0..9usize) {
+    fn a_corrupted_length_never_exceeds_the_input(draw in draw(), mishap in mishap(), more in 0..9usize) {
         let mut bytes = draw.frame();
         bytes.resize(bytes.len() + more, 7);
         let mut prefix = bytes[..4].to_vec();

@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_always_a_little_late_keeps_up() {
+    fn a_learner_with_a_small_constant_lag_keeps_up() {
         assert_eq!(keeps_up_at(0, 1, 5), Some(5));
         assert!(keeps_up_at(10_000, 3, 5).is_some_and(|ms| (4000..6000).contains(&ms)));
         assert_eq!(keeps_up_at(0, 1, 2000), None, "a lag of two seconds is too much");
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn who_falls_behind_does_not_keep_up_any_more() {
+    fn a_learner_that_falls_behind_stops_keeping_up() {
         let mut pace = CatchUpProgress::new(Zxid::ZERO, 0);
         pace.acknowledged(Zxid::new(1, 5), Zxid::new(1, 9), 50, 300);
         assert!(pace.keeps_up(60, 300));

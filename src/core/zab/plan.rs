@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_one_else_has_is_cut() {
+    fn a_diverged_tail_is_truncated() {
         assert_eq!(plan(&leader(), &[p(1, 9), p(3, 9)]), SyncPlan::Trunc(p(3, 7)));
         assert_eq!(plan(&leader(), &[p(1, 12)]), SyncPlan::Trunc(p(1, 9)));
         assert_eq!(plan(&leader(), &[p(1, 9), p(2, 3)]), SyncPlan::Trunc(p(1, 9)));
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_our_log_does_not_reach_gets_a_snapshot() {
+    fn a_follower_outside_our_log_gets_a_snapshot() {
         assert_eq!(plan(&leader(), &[p(1, 2)]), SyncPlan::Snap);
         assert_eq!(plan(&leader(), &[LogPosition::default()]), SyncPlan::Snap);
         assert_eq!(plan(&leader(), &[p(2, 5)]), SyncPlan::Snap);

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_quorum_has_reached() {
+    fn reached_returns_the_quorum_value() {
         let three = Ensemble::majority(1..=3, []);
         assert_eq!(three.reached(|s| [0, 7, 5, 9][usize::from(s)]), 7);
         assert_eq!(three.reached(|s| u64::from(s == 1) * 8), 0);

@@ -289,7 +289,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn every_observer_has_a_way_to_a_voter() {
+    fn every_relay_chain_ends_at_a_voter() {
         let all: Vec<u16> = (10..=60).collect();
         // Only some of the observers relay.
         let feeding: Vec<u16> = all.iter().copied().filter(|observer| observer % 3 != 0).collect();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_nobody_to_feed_it_goes_to_the_leader() {
+    fn an_observer_without_a_relay_uses_the_leader() {
         assert_eq!(source_of(4, &[4, 5], &[], &[], 8), None);
         assert_eq!(source_of(5, &[4, 5], &[], &[4], 8), Some(4), "only one observer replicates from the leader");
         assert_eq!(source_of(4, &[4, 5], &[], &[5], 8), None, "a relay with a higher id is never used");

@@ -196,7 +196,7 @@ fn batch_of(zxid: Zxid, chain: u128, committed: Zxid, op: Op<'_>) -> Batch {
 }
 
 #[test]
-fn what_a_quorum_has_on_its_media_is_committed() {
+fn a_batch_durable_on_a_quorum_is_committed() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
@@ -213,7 +213,7 @@ fn what_a_quorum_has_on_its_media_is_committed() {
 }
 
 #[test]
-fn a_change_of_voters_takes_a_quorum_of_both_lists() {
+fn a_change_of_voters_needs_quorums_of_both_memberships() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
@@ -272,7 +272,7 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
 }
 
 #[test]
-fn the_longer_log_leads_and_the_other_is_cut() {
+fn the_longer_log_leads_and_the_other_is_truncated() {
     let zero = LogPosition::default();
     let first = batch(Zxid::begin(1), 0, Zxid::ZERO);
     let second = batch(Zxid::new(1, 1), first.position().chain, Zxid::ZERO);
@@ -312,7 +312,7 @@ fn a_leader_without_a_quorum_gives_up_and_its_successor_takes_the_next_epoch() {
 }
 
 #[test]
-fn a_leader_that_leaves_is_succeeded_before_it_is_missed() {
+fn a_stopping_leader_is_replaced_before_the_election_timeout() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
@@ -347,7 +347,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
 
 /// Includes a candidate removed from the voters: it has promised a later epoch and could otherwise never follow.
 #[test]
-fn a_leader_catches_up_with_whoever_has_promised_more() {
+fn a_leader_renews_past_a_higher_promise() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
@@ -367,7 +367,7 @@ fn a_leader_catches_up_with_whoever_has_promised_more() {
 
 /// A majority bootstraps only if an operator has told each of its servers that the ensemble is new.
 #[test]
-fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
+fn a_majority_bootstraps_an_ensemble_declared_new() {
     let new = |founds| {
         let fresh = ZabStartState::fresh(7);
         ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, founds, ..fresh }
@@ -384,7 +384,7 @@ fn a_majority_founds_an_ensemble_that_is_said_to_be_new() {
 }
 
 #[test]
-fn an_operator_says_who_leads() {
+fn an_operator_transfers_leadership() {
     let mut net = ZabTestNet::new(5, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     for server in [2, 4, 1] {
@@ -404,7 +404,7 @@ fn an_operator_says_who_leads() {
 }
 
 #[test]
-fn a_leader_goes_on_if_its_successor_does_not_catch_up() {
+fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
@@ -419,7 +419,7 @@ fn a_leader_goes_on_if_its_successor_does_not_catch_up() {
 }
 
 #[test]
-fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
+fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
     for phase in 0..20 {
         let mut net = ZabTestNet::new(if phase % 2 == 0 { 3 } else { 5 }, 0, |_| ZabStartState::fresh(7));
         net.wait(1000 + 10 * phase);
@@ -435,7 +435,7 @@ fn a_leader_that_falls_silent_is_succeeded_soon_after_it_is_missed() {
 
 /// A voter and an observer are one release behind. The newer version is used only after both are upgraded.
 #[test]
-fn a_newer_version_is_used_once_everybody_reads_it() {
+fn a_newer_version_is_used_once_all_servers_support_it() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     let meet = |net: &mut ZabTestNet, server: u16, reads: u16| {
         let now_ms = net.now_ms;
@@ -479,7 +479,7 @@ fn miss(net: &mut ZabTestNet, server: u16, leader: u16) {
 
 /// The survivor that notices first is rejected by the other, which still considers the leader alive.
 #[test]
-fn a_dead_leader_is_succeeded_within_two_heartbeats_whoever_notices_first() {
+fn a_dead_leader_is_replaced_within_two_heartbeats_in_any_detection_order() {
     for phase in 0..40 {
         let (mut net, old, epoch, mut others) = led(1000 + 10 * phase);
         others.rotate_left(phase as usize % 2);
@@ -495,7 +495,7 @@ fn a_dead_leader_is_succeeded_within_two_heartbeats_whoever_notices_first() {
 
 /// After a restart two followers may have no connection yet when their leader dies.
 #[test]
-fn survivors_that_meet_late_do_not_stand_against_each_other() {
+fn survivors_that_connect_late_do_not_split_the_vote() {
     let (mut net, old, epoch, others) = led(500);
     let (a, b) = (others[0], others[1]);
     net.cut = BTreeSet::from([old]);
@@ -508,7 +508,7 @@ fn survivors_that_meet_late_do_not_stand_against_each_other() {
 }
 
 #[test]
-fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
+fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
     let (mut net, old, epoch, others) = led(500);
     net.stuck.extend(&others);
     net.propose(old, Zxid::new(epoch, 1));
@@ -524,7 +524,7 @@ fn who_waits_for_its_disk_asks_for_votes_as_soon_as_that_has_answered() {
 }
 
 #[test]
-fn who_comes_in_the_middle_of_a_round_is_asked_too() {
+fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let asked = |zab: &mut Zab| match zab.next_effect() {
         Some(ZabEffect::Send { peer, message }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
@@ -543,7 +543,7 @@ fn who_comes_in_the_middle_of_a_round_is_asked_too() {
 }
 
 #[test]
-fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
+fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(1000);
     let (leader, _) = net.leader().unwrap();
@@ -564,7 +564,7 @@ fn who_misses_the_leader_is_believed_by_who_has_not_heard_it_for_a_while() {
 }
 
 #[test]
-fn a_follower_that_confirms_nothing_starts_over() {
+fn a_follower_that_stops_acknowledging_is_disconnected() {
     for full in [false, true] {
         let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
         net.wait(1000);
@@ -587,7 +587,7 @@ fn a_follower_that_confirms_nothing_starts_over() {
 }
 
 #[test]
-fn a_follower_whose_leader_sends_nothing_starts_over() {
+fn a_follower_reconnects_when_its_sync_stalls() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let call = PeerMessage::NewEpoch {
         epoch: 5,
@@ -617,7 +617,7 @@ fn a_follower_whose_leader_sends_nothing_starts_over() {
 const KEPT_MS: u64 = 2000;
 
 #[test]
-fn a_leader_without_room_is_succeeded_by_one_that_has_some() {
+fn a_leader_with_a_full_disk_transfers_leadership() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
@@ -659,7 +659,7 @@ fn leadership_is_not_passed_around_among_full_disks() {
 }
 
 #[test]
-fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
+fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, _) = net.leader().unwrap();
@@ -674,7 +674,7 @@ fn what_grows_is_refused_when_it_would_rest_on_full_disks() {
 }
 
 #[test]
-fn a_log_that_takes_nothing_is_noticed() {
+fn a_stalled_log_is_detected() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
@@ -745,7 +745,7 @@ fn a_replaced_disk_follows_and_does_not_count() {
 }
 
 #[test]
-fn a_replaced_disk_counts_again_when_it_has_been_named() {
+fn a_replaced_disk_counts_again_after_admission() {
     let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
     let mut net = ZabTestNet::new(3, 0, |id| {
         if id == 1 {
@@ -774,7 +774,7 @@ fn a_replaced_disk_counts_again_when_it_has_been_named() {
 }
 
 #[test]
-fn who_has_set_damaged_data_aside_begins_no_new_history() {
+fn a_server_that_quarantined_corrupt_data_does_not_bootstrap() {
     let after_damage = |member| {
         let fresh = ZabStartState::fresh(7);
         ZabStartState { promise: EpochPromise { member, ..fresh.promise }, after_damage: !member, ..fresh }
@@ -785,7 +785,7 @@ fn who_has_set_damaged_data_aside_begins_no_new_history() {
 }
 
 #[test]
-fn observers_see_only_what_is_committed() {
+fn observers_receive_only_committed_batches() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(1000);
     let (leader, epoch) = net.leader().unwrap();

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_say_what_files_are() {
+    fn files_are_classified_by_name() {
         let names = [
             "log.9",
             "snapshot.a.snappy",

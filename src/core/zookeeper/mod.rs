@@ -6,7 +6,7 @@
 //! files ── names ──> history: snapshot ──> ZkTree <── apply ── txn <── txn_log    ZkTree ── records ──> Falconer snapshot
 //!                       │ input: fields, checksums    compressed                   TreeState ── export ──> ZooKeeper snapshot
 //!                       │                                                 Falconer transaction ── entry ──> ZooKeeper transaction
-//!        follower ──────┴──> History: the tree, its last zxid, digest status, warnings
+//!        follower ──────┴──> ZkHistory: the tree, its last zxid, digest status, warnings
 //!           │ packet: leader's packets           switch: the order in which the old ensemble is shut down
 //!                                                vow: decides whether the old or the new ensemble may serve
 //! packet, election: the protocols for ZooKeeper servers that follow a Falconer leader

@@ -17,7 +17,7 @@ pub fn password(id: i64) -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn as_a_zookeeper_gave_it() {
+    fn matches_a_password_issued_by_zookeeper() {
         assert_eq!(format!("{:032x}", u128::from_be_bytes(super::password(0x0100_0020_deb4_0000))), "eec179fee39710b67c69cbf4649a5357");
     }
 }

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_barrier_stands_behind_everything_that_can_be_committed() {
+    fn the_barrier_follows_every_committable_transaction() {
         for voters in 2..=9u16 {
             let majority = voters / 2 + 1;
             let followers: Vec<u16> = (2..=voters).collect();

@@ -224,7 +224,7 @@ fn no_changed_byte_goes_unnoticed() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_transactions_are_reported() {
     let doubts = |disk: ZkTestFiles| disk.load().unwrap().doubts;
     let disk = || files!("no-digest": "snapshot.0" "snapshot.2f" "snapshot.6b" "log.1" "log.31" "log.6d");
     let no_log = disk().without("log.1").without("log.31").without("log.6d");
@@ -275,7 +275,7 @@ fn compression_that_ends_early_is_noticed() {
 }
 
 #[test]
-fn transactions_say_their_zxid() {
+fn transactions_report_their_zxid() {
     let entries = one_log().entries("log.1");
     assert!(
         entries.iter().zip((1..).map(Zxid)).all(|(entry, zxid)| zxid_of(entry) == Ok(zxid) && ZkTxn::decode(entry).unwrap().zxid == zxid)
@@ -283,7 +283,7 @@ fn transactions_say_their_zxid() {
 }
 
 #[test]
-fn what_is_written_reads_back() {
+fn an_exported_snapshot_reads_back() {
     for disk in [one_log(), fuzzy()] {
         let history = disk.load().unwrap();
         let state = state_of(&history);

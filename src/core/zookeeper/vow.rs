@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn never_both() {
+    fn the_ensembles_never_both_serve() {
         let (mut old, mut new) = (0, 0);
         for seed in 0..20_000 {
             let rights = race(&mut SimRng::new(seed), 1 + seed as usize % 5);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn always_one_of_them() {
+    fn one_ensemble_can_always_serve() {
         for (voters, sealed) in (1..=7).flat_map(|voters| (0..=voters).map(move |sealed| (voters, sealed))) {
             let vows = [vec![CutoverState::Sealed(ATTEMPT); sealed], vec![CutoverState::Free; voters - sealed]].concat();
             assert_ne!(ServingEnsemble::of(voters, &vows), ServingEnsemble::Unknown, "{sealed} of {voters} are sealed");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_never_comes_back() {
+    fn an_ended_attempt_never_resumes() {
         let mut vow = CutoverState::default();
         assert_eq!((vow.begin(1), vow.begin(2)), (Ok(()), Err(CutoverError::Busy)));
         assert!(!vow.release(2, false) && vow.release(1, false));

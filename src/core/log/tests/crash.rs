@@ -53,7 +53,7 @@ fn power_cut_at_every_operation() {
 }
 
 #[test]
-fn a_process_killed_at_every_operation_claims_nothing_that_a_power_cut_takes_back() {
+fn state_recovered_after_a_kill_survives_a_power_cut() {
     for seed in SEEDS {
         for at in 1..=ops(seed) {
             (0..2).for_each(|subset| run_scenario(seed, at, DiskFault::Kill, subset));
@@ -71,7 +71,7 @@ fn an_io_error_at_every_operation_ends_the_process_and_loses_nothing() {
 }
 
 #[test]
-fn the_history_of_these_stories_has_everything_in_it() {
+fn the_crash_scenario_covers_snapshots_and_segment_reuse() {
     for seed in SEEDS {
         let (disk, mut model) = (SimDisk::new(seed), LogModel::default());
         let server = LogTestServer::run(&disk, &mut model, seed, STEPS).unwrap();

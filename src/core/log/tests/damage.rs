@@ -86,7 +86,7 @@ fn misdirected(disk: &SimDisk, from: (u32, u64), to: (u32, u64)) -> Option<SimDi
 }
 
 #[test]
-fn a_mark_over_the_batch_that_it_vouches_for_is_found() {
+fn a_mark_that_overwrites_its_batch_is_detected() {
     let (disk, model) = quiet(2, 3);
     let found = inspect(&disk).unwrap();
     assert_eq!(found.vouched, found.tail);
@@ -144,7 +144,7 @@ fn a_lost_superblock_is_not_an_empty_directory() {
 }
 
 #[test]
-fn damage_that_was_found_says_what_would_be_lost() {
+fn detected_corruption_reports_the_data_loss() {
     let (disk, model) = quiet(5, 12);
     assert!(describe_loss(&disk).unwrap().is_ok());
     disk.flip("log.0000", BLOCK_BYTES as u64 + 70, 1);
@@ -156,7 +156,7 @@ fn damage_that_was_found_says_what_would_be_lost() {
 }
 
 #[test]
-fn damage_in_a_tail_that_nobody_vouches_for_is_cut() {
+fn corruption_in_an_unconfirmed_tail_is_truncated() {
     let (disk, mut model) = (SimDisk::new(7), LogModel::default());
     let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     for _ in 0..3 {
@@ -178,7 +178,7 @@ fn damage_in_a_tail_that_nobody_vouches_for_is_cut() {
 }
 
 #[test]
-fn a_frame_that_was_cut_never_comes_back() {
+fn a_truncated_frame_never_reappears() {
     let (disk, mut model) = (SimDisk::new(7), LogModel::default());
     let mut server = LogTestServer::run(&disk, &mut model, 7, 0).unwrap();
     let before = inspect(&disk).unwrap();

@@ -11,7 +11,7 @@ use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 
 #[test]
-fn every_position_can_be_read_on_from() {
+fn reading_can_start_at_every_position() {
     let disk = SimDisk::new(1);
     // Use segments long enough to have seek points.
     let (mut journal, ends) = log(&disk, 4 << 20, LogConfig { prepare_bytes: 1 << 20, ..CONFIG }, 1000, 10_000);
@@ -47,7 +47,7 @@ fn positions_that_are_not_in_the_log_are_gone() {
 }
 
 #[test]
-fn what_is_not_durable_is_not_read() {
+fn only_durable_batches_are_read() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, log_model::SEGMENT_BYTES, CONFIG, 4, 5000);
     let mut effects = Vec::new();
@@ -62,7 +62,7 @@ fn what_is_not_durable_is_not_read() {
 }
 
 #[test]
-fn damage_is_told_from_a_slot_in_another_use() {
+fn corruption_is_distinguished_from_a_reused_slot() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, log_model::SEGMENT_BYTES, CONFIG, 12, 5000);
     let map = journal.reader_map();
@@ -95,7 +95,7 @@ fn damage_is_told_from_a_slot_in_another_use() {
 }
 
 #[test]
-fn damage_in_segments_that_only_peers_need_costs_only_them() {
+fn corruption_in_segments_kept_for_peers_affects_only_peers() {
     let (disk, mut model) = (SimDisk::new(3), FollowerLogModel::default());
     let mut seed = 0;
     // Find a run that still has segments older than the snapshot.
@@ -178,7 +178,7 @@ fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
 }
 
 #[test]
-fn what_a_lagging_peer_needs_is_kept_within_the_budget() {
+fn segments_for_a_lagging_peer_are_kept_within_the_budget() {
     let large = LogConfig { slots_for_peers: 60, ..CONFIG };
     assert!(reach(large, false) > 60, "segments are reused as early as allowed");
     assert!(reach(large, true) <= 1, "all segments are retained");

@@ -38,7 +38,7 @@ fn repair_all(damaged: &SimDisk, other: &SimDisk) -> bool {
 }
 
 #[test]
-fn what_was_lost_anywhere_in_the_log_comes_back() {
+fn corruption_anywhere_in_the_log_is_repaired() {
     let (mut mended, mut lost) = (0, 0);
     for seed in 2..6 {
         let (disk, model) = quiet(seed, 70);
@@ -65,7 +65,7 @@ fn what_was_lost_anywhere_in_the_log_comes_back() {
 
 /// Each log has the batches that the other lacks.
 #[test]
-fn two_damaged_logs_mend_each_other() {
+fn two_corrupt_logs_repair_each_other() {
     let (first, model) = quiet(3, 12);
     let second = first.fork();
     let blocks: Vec<u64> = (1..SEGMENT_BYTES / BLOCK_BYTES as u64).map(|block| block * BLOCK_BYTES as u64).collect();
@@ -87,7 +87,7 @@ fn two_damaged_logs_mend_each_other() {
 
 /// A log that has lost the same batch cannot supply it.
 #[test]
-fn what_is_gone_everywhere_is_not_made_up() {
+fn a_range_lost_on_all_servers_is_not_repaired() {
     let (disk, _) = quiet(2, 3);
     let found = inspect(&disk).unwrap();
     let last = found.end - 2 * BLOCK_BYTES as u64;

@@ -66,7 +66,7 @@ fn a_promise_waits_for_one_slice_of_a_new_segment_at_most() {
 }
 
 #[test]
-fn a_promise_that_replaces_another_is_reported_in_its_turn() {
+fn successive_promises_are_reported_in_order() {
     let disk = SimDisk::new(1);
     let mut journal = fresh(&disk, FORMAT, LogConfig { slots: 2, slots_for_peers: 2, ..CONFIG });
     let mut out = Vec::new();
@@ -126,14 +126,14 @@ fn an_empty_disk_joins_another_ensemble() {
 
 #[test]
 #[should_panic(expected = "cannot change the cluster id of a non-empty log")]
-fn a_server_with_a_history_stays_where_it_is() {
+fn a_server_with_a_history_cannot_change_cluster() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = log(&disk, SEGMENT_BYTES, CONFIG, 1, 10);
     journal.promise(EpochPromise { cluster: CLUSTER + 1, ..promise(1, 1) }, &mut Vec::new());
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_the_log() {
+fn a_snapshot_replaces_the_log() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, CONFIG, 20, 5000);
     let leader = SimDisk::new(2);
@@ -169,7 +169,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
 }
 
 #[test]
-fn a_snapshot_of_our_own_that_ends_too_late_is_dropped() {
+fn a_local_snapshot_that_finishes_too_late_is_dropped() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, LogConfig { snapshot_txns: 5, ..CONFIG }, 10, 50);
     assert!(journal.wants_snapshot());

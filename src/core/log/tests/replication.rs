@@ -71,7 +71,7 @@ fn io_error_at_every_operation() {
 }
 
 #[test]
-fn no_room_from_any_operation_on() {
+fn disk_full_at_every_operation() {
     for at in 1..500 {
         let (disk, mut model) = (SimDisk::new(at), FollowerLogModel::default());
         disk.strike(at, DiskFault::Full);
@@ -97,7 +97,7 @@ fn no_room_from_any_operation_on() {
 }
 
 #[test]
-fn many_lives() {
+fn many_restarts() {
     let mut total = super::follower::ScenarioCounts::default();
     for seed in 0..30 {
         let (disk, mut model) = (SimDisk::new(seed), FollowerLogModel::default());

@@ -4,7 +4,7 @@ use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::log_model::{LogModel, LogTestServer, start};
 
 #[test]
-fn no_room_from_any_operation_on() {
+fn disk_full_at_every_operation() {
     for at in 1..400 {
         let (disk, mut model) = (SimDisk::new(at), LogModel::default());
         disk.strike(at, DiskFault::Full);

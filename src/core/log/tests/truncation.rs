@@ -65,7 +65,7 @@ fn at_every_batch_end() {
 }
 
 #[test]
-fn twice_with_something_between_or_nothing() {
+fn twice_with_or_without_appends_between() {
     let disk = SimDisk::new(1);
     let (_, ends) = three_segments(&disk);
     for (first, second) in [(20, 19), (20, 3), (9, 8), (8, 1), (1, 0), (15, 0)] {
@@ -88,7 +88,7 @@ fn twice_with_something_between_or_nothing() {
 }
 
 #[test]
-fn what_was_cut_off_is_used_again() {
+fn truncated_segments_are_reused() {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = log(&disk, SEGMENT_BYTES, CONFIG, 20, 5000);
     for epoch in 2..60 {
@@ -102,7 +102,7 @@ fn what_was_cut_off_is_used_again() {
 }
 
 #[test]
-fn nothing_is_cut_where_nothing_is() {
+fn truncating_at_the_end_is_a_no_op() {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = three_segments(&disk);
     let sequence = inspect(&disk).unwrap().segments.len();
@@ -114,7 +114,7 @@ fn nothing_is_cut_where_nothing_is() {
 
 #[test]
 #[should_panic(expected = "cannot truncate the log before the snapshot")]
-fn a_cut_behind_the_snapshot_is_refused() {
+fn truncation_before_the_snapshot_is_rejected() {
     let disk = SimDisk::new(1);
     let (mut journal, ends) = log(&disk, SEGMENT_BYTES, LogConfig { snapshot_txns: 10, ..CONFIG }, 10, 50);
     assert!(journal.wants_snapshot());
@@ -152,7 +152,7 @@ fn refused_or_whole(disk: &SimDisk, model: &follower::FollowerLogModel, what: &s
 }
 
 #[test]
-fn damage_brings_nothing_back() {
+fn corruption_does_not_resurrect_truncated_batches() {
     let (mut refused, mut cuts, seeds) = (0, 0, super::histories(8) as u32);
     for seed in 1..=u64::from(seeds) {
         let (disk, model) = quiet(seed);
@@ -174,7 +174,7 @@ fn damage_brings_nothing_back() {
 }
 
 #[test]
-fn what_was_cut_off_is_no_loss() {
+fn truncated_batches_are_not_reported_as_lost() {
     let disk = SimDisk::new(1);
     let (mut journal, mut ends) = three_segments(&disk);
     truncate(&disk, &mut journal, &mut ends, 10);

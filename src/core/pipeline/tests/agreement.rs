@@ -97,7 +97,7 @@ fn a_prefix_of_javas_white_space_names_all_ephemerals() {
 }
 
 #[test]
-fn a_recursive_watch_of_the_empty_path_hears_of_nothing() {
+fn a_recursive_watch_of_the_empty_path_never_fires() {
     let mut server = SoloServer::new();
     let (writer, watcher) = (server.session(0), server.session(1));
     for path in ["", "/"] {

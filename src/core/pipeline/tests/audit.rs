@@ -52,7 +52,7 @@ fn names_cannot_forge_a_line() {
 }
 
 #[test]
-fn who_leaves_before_the_answer_is_written_down_all_the_same() {
+fn a_write_is_audited_even_if_its_client_disconnects() {
     let mut server = audited();
     let client = server.session(1);
     server.send(client, 1, &create_as("/a", CreateMode::Ephemeral));

@@ -13,7 +13,7 @@ fn grow(server: &mut SoloServer, client: SoloClient, children: u64, mode: Create
 }
 
 #[test]
-fn reads_go_on_while_a_long_multi_is_checked() {
+fn reads_continue_while_a_long_multi_is_validated() {
     let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     // The last operation fails, so there is nothing to apply.
@@ -28,7 +28,7 @@ fn reads_go_on_while_a_long_multi_is_checked() {
 }
 
 #[test]
-fn reads_go_on_while_many_nodes_are_removed() {
+fn reads_continue_while_many_nodes_are_removed() {
     let removal = Request::Extension(ExtensionRequest::RemoveRecursive { path: "/d".into(), nodes_max: 100_000 });
     for request in [removal, Request::CloseSession] {
         let mut server = SoloServer::new();
@@ -88,7 +88,7 @@ fn xids(frames: &[DecodedReply]) -> Vec<i32> {
 }
 
 #[test]
-fn a_long_list_is_of_the_moment_when_it_was_asked_for_and_comes_before_its_event() {
+fn a_long_list_reflects_its_request_time_and_precedes_its_event() {
     let (mut server, one, other) = with_long_list();
     server.without_background(|server| {
         server.send(one, 1, &list(true));
@@ -111,7 +111,7 @@ fn long_lists_between_writes_see_those_before_them_and_are_answered_before_the_e
 }
 
 #[test]
-fn who_leaves_before_a_long_list_is_made_leaves_nothing_behind() {
+fn a_disconnect_during_a_long_list_leaks_nothing() {
     let (mut server, one, other) = with_long_list();
     [one, other].into_iter().for_each(|client| server.send(client, 1, &list(true)));
     let under_way = server.shards[0].next_long_read().unwrap();
@@ -136,7 +136,7 @@ fn before_many_events(changes: usize) -> (SoloServer, Vec<SoloClient>, SoloClien
 }
 
 #[test]
-fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
+fn many_events_span_iterations_and_delay_only_their_watchers() {
     let (mut server, crowd, other) = before_many_events(10_000);
     crowd[..20].iter().for_each(|client| server.send(*client, 7, &set("/a", -1)));
     server.prepare();
@@ -157,7 +157,7 @@ fn many_events_take_many_turns_and_only_those_wait_whom_they_concern() {
 }
 
 #[test]
-fn who_reads_between_writes_has_all_events_first_or_is_closed() {
+fn a_client_reading_between_writes_gets_all_events_first_or_is_closed() {
     let (mut server, crowd, other) = before_many_events(20_000);
     for client in crowd.iter().chain([&other]) {
         (1..).zip([delete("/none"), get("/a", false), delete("/none")]).for_each(|(xid, request)| server.send(*client, xid, &request));
@@ -171,7 +171,7 @@ fn who_reads_between_writes_has_all_events_first_or_is_closed() {
 }
 
 #[test]
-fn events_that_come_faster_than_they_go_end_their_watchers() {
+fn watchers_with_a_growing_event_backlog_are_closed() {
     let (mut server, crowd, other) = before_many_events(1);
     let long = format!("/{}", "x".repeat(1_000_000));
     let writer = server.session(0);
@@ -188,7 +188,7 @@ fn events_that_come_faster_than_they_go_end_their_watchers() {
 }
 
 #[test]
-fn the_changes_of_a_large_step_are_matched_in_many_turns_and_others_read_meanwhile() {
+fn reads_continue_while_a_large_transaction_is_matched_against_watches() {
     let mut server = SoloServer::new();
     let [one, concerned, other, late] = [0; 4].map(|shard| server.session(shard));
     server.call(one, &create("/d"));

@@ -94,7 +94,7 @@ fn begun(bytes: usize, sent: usize) -> Vec<u8> {
 }
 
 #[test]
-fn unfinished_requests_have_a_budget_in_common() {
+fn partial_requests_share_a_budget() {
     let mut server = bounded(ShardLimits { unparsed_bytes_max: 300_000, ..ShardLimits::default() });
     let clients = [0, 0, 0].map(|shard| server.session(shard));
     let elsewhere = server.session(1);
@@ -159,7 +159,7 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
 }
 
 #[test]
-fn output_that_nobody_reads_has_a_budget_in_common() {
+fn unread_output_shares_a_budget() {
     let mut server = bounded(ShardLimits { queued_bytes_max: 500_000, ..ShardLimits::default() });
     let writer = server.session(0);
     let data = vec![b'x'; 100_000];
@@ -183,7 +183,7 @@ fn output_that_nobody_reads_has_a_budget_in_common() {
 }
 
 #[test]
-fn watchers_that_do_not_read_go_earlier_when_all_have_much() {
+fn slow_watchers_are_closed_earlier_under_memory_pressure() {
     let mut server = bounded(ShardLimits { queued_bytes_max: 1_000_000, ..ShardLimits::default() });
     let writer = server.session(0);
     let name = format!("/{}", "n".repeat(20_000));
@@ -270,7 +270,7 @@ fn an_unfinished_handshake_ends_in_time() {
 }
 
 #[test]
-fn a_multi_read_does_not_multiply_a_node_without_end() {
+fn a_multi_read_response_is_bounded() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     let data = vec![1; 1_000_000];
@@ -318,7 +318,7 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
 }
 
 #[test]
-fn an_answer_does_not_wait_for_a_crowd_that_hears_of_a_change() {
+fn a_response_does_not_wait_for_a_large_watch_fanout() {
     let replica = ShardConfig { connections_per_address_max: 1000, ..ShardConfig::default() };
     let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let crowd: Vec<SoloClient> = (0..500).map(|_| server.session(0)).collect();

@@ -194,7 +194,7 @@ fn create_own(path: &str) -> Request<'_> {
 
 /// The next leader gets the identities of the session's owner, whichever connection sent last. If it is the same server, it has them.
 #[test]
-fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
+fn a_moved_session_uses_the_identities_of_its_new_connection() {
     for (here, next) in [(1, 2), (2, 2)] {
         let mut trio = Trio::new();
         let (mut old, mut new) = (asker(here, 1), asker(here, 0));
@@ -212,7 +212,7 @@ fn a_session_that_has_moved_is_judged_by_what_its_new_connection_has_shown() {
 
 /// A follower that becomes leader must not use stale identities of a client that moved to another server.
 #[test]
-fn a_new_leader_judges_nobody_by_what_it_knew_before() {
+fn a_new_leader_does_not_use_stale_identities() {
     let mut trio = Trio::new();
     let (mut old, mut new) = (asker(2, 0), asker(1, 0));
     let session = trio.create_session(&mut old);
@@ -228,7 +228,7 @@ fn a_new_leader_judges_nobody_by_what_it_knew_before() {
 
 /// A follower keeps its clients' identities, because their sessions have not ended.
 #[test]
-fn a_replacement_that_makes_no_sense_changes_nothing() {
+fn a_malformed_replacement_changes_nothing() {
     let mut trio = Trio::new();
     let mut client = asker(1, 0);
     let session = trio.create_session(&mut client);
@@ -241,7 +241,7 @@ fn a_replacement_that_makes_no_sense_changes_nothing() {
 
 /// A server can claim that a session is local after the leader has upgraded and closed it.
 #[test]
-fn a_late_word_begins_no_session_a_second_time() {
+fn a_late_request_does_not_recreate_a_session() {
     let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let mut client = asker(1, 0);
     let terms = SessionParams { timeout_ms: 5000, password: [7; 16] };
@@ -271,7 +271,7 @@ fn a_late_word_begins_no_session_a_second_time() {
 
 /// Otherwise two operators who want different leaders could keep the ensemble in a loop of leadership transfers.
 #[test]
-fn a_wish_for_a_leader_ends_one_leadership_at_most() {
+fn a_transfer_request_deposes_at_most_one_leader() {
     let mut trio = Trio::new();
     let mut client = asker(1, 0);
     let session = trio.create_session(&mut client);
@@ -296,7 +296,7 @@ fn a_wish_for_a_leader_ends_one_leadership_at_most() {
 
 /// The client of a local session can reach another server before the session's upgrade is committed.
 #[test]
-fn a_session_that_was_local_moves_while_it_becomes_everybodys() {
+fn a_local_session_moves_during_its_upgrade() {
     let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let (mut old, new) = (asker(3, 0), asker(1, 0));
     let terms = SessionParams { timeout_ms: 5000, password: [7; 16] }.encode();
@@ -340,7 +340,7 @@ fn subtrees_left(trio: &Trio) -> [bool; 3] {
 }
 
 #[test]
-fn large_steps_of_all_servers_take_turns_and_other_sessions_pass_them() {
+fn large_transactions_are_paced_and_other_sessions_overtake_them() {
     let (mut trio, mut clients) = three_large_removals();
     clients.iter_mut().for_each(|(client, session)| trio.write(client, *session, None, &set("/", -1)));
     assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false, true, true], 1));
@@ -351,7 +351,7 @@ fn large_steps_of_all_servers_take_turns_and_other_sessions_pass_them() {
 }
 
 #[test]
-fn a_step_that_was_set_aside_goes_to_the_next_leader() {
+fn a_deferred_request_goes_to_the_next_leader() {
     let (mut trio, _) = three_large_removals();
     trio.lose_leader(2);
     assert_eq!(subtrees_left(&trio), [false, false, true]);

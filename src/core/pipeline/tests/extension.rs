@@ -109,7 +109,7 @@ fn a_real_node_hides_a_virtual_one() {
 }
 
 #[test]
-fn lists_show_what_was_asked_for() {
+fn lists_return_the_requested_fields() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     for request in [create("/l"), create("/l/a"), create_as("/l/b", CreateMode::Ephemeral), create("/l/c")] {
@@ -171,7 +171,7 @@ fn create_with<'a>(path: &'a str, acl: &'a [u8]) -> Request<'a> {
 }
 
 #[test]
-fn what_may_not_be_read_is_not_shown() {
+fn unreadable_nodes_are_not_returned() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     let (all_but_read, no_delete) = (anyone(30), anyone(31 - 8));
@@ -243,7 +243,7 @@ fn a_tree_goes_at_once_children_first() {
 }
 
 #[test]
-fn a_removal_sees_what_is_in_flight() {
+fn a_removal_sees_writes_in_flight() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     for path in ["/t", "/t/old", "/t/old/x"] {
@@ -303,7 +303,7 @@ fn a_refused_multi_takes_a_removal_back() {
 }
 
 #[test]
-fn conditions_leave_alone_what_they_find() {
+fn conditional_writes_leave_existing_state_unchanged() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     let path = |frame: &DecodedReply| JuteReader::new(&frame.1).utf8().map(str::to_string);

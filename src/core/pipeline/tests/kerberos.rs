@@ -34,7 +34,7 @@ impl SoloServer {
 }
 
 #[test]
-fn requests_behind_a_token_count_for_whom_it_shows() {
+fn requests_after_a_token_use_its_principal() {
     let mut server = server();
     let (client, other) = (server.session(0), server.session(0));
     server.say_token(client, 1, &[FIRST_BYTE, 7]);
@@ -58,7 +58,7 @@ fn requests_behind_a_token_count_for_whom_it_shows() {
 }
 
 #[test]
-fn who_fails_is_closed_and_who_is_gone_is_forgotten() {
+fn a_failed_login_closes_and_a_closed_connection_is_forgotten() {
     let mut server = server();
     let (client, gone) = (server.session(0), server.session(0));
     server.say_token(client, 1, &[FIRST_BYTE]);
@@ -71,7 +71,7 @@ fn who_fails_is_closed_and_who_is_gone_is_forgotten() {
 }
 
 #[test]
-fn tokens_wait_while_many_are_looked_at() {
+fn tokens_queue_while_many_are_being_verified() {
     let mut server = server();
     let clients: Vec<SoloClient> = (0..=KERBEROS_TOKENS_MAX).map(|_| server.session(0)).collect();
     for client in clients {

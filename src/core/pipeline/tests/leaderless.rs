@@ -28,7 +28,7 @@ fn a_strict_read_waits_for_a_barrier() {
 }
 
 #[test]
-fn what_comes_in_one_turn_shares_a_barrier() {
+fn reads_of_one_iteration_share_a_barrier() {
     let mut server = strict();
     let one = server.session(0);
     let outstanding = |server: &SoloServer| server.shards[0].figures().outstanding;
@@ -56,7 +56,7 @@ fn what_comes_in_one_turn_shares_a_barrier() {
 }
 
 #[test]
-fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
+fn without_a_leader_handshakes_fail_and_commands_are_answered() {
     // The sequencer is the leader but has not notified the shards.
     let word_argument = |word, _: &[u8]| (word == *b"ruok").then_some(0);
     let replica = ShardConfig { alone: false, word_argument, ..ShardConfig::default() };
@@ -79,7 +79,7 @@ fn without_a_leader_nobody_shakes_hands_and_operators_are_answered() {
 }
 
 #[test]
-fn every_server_shows_the_list_of_servers_that_it_has() {
+fn every_server_reports_its_own_membership() {
     let membership = "server.1=a:1:1:participant\nversion=0".to_owned();
     let replica = ShardConfig { membership: membership.clone(), ..ShardConfig::default() };
     let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
@@ -94,7 +94,7 @@ fn every_server_shows_the_list_of_servers_that_it_has() {
 }
 
 #[test]
-fn without_a_leader_those_who_only_read_are_served() {
+fn without_a_leader_read_only_clients_are_served() {
     let replica = ShardConfig { alone: false, read_only_mode: true, ..ShardConfig::default() };
     let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
     let shake = |server: &mut SoloServer, session: i64, password: &[u8; 16], read_only: Option<bool>| {

@@ -121,7 +121,7 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn they_hold_the_tree_that_we_hold() {
+fn learners_have_the_same_tree() {
     (0..15).for_each(run);
 }
 
@@ -272,7 +272,7 @@ fn every_request_is_answered_by_a_transaction() {
 }
 
 #[test]
-fn a_session_belongs_to_who_has_taken_it_up_last() {
+fn a_session_belongs_to_the_server_that_resumed_it_last() {
     let (mut server, mut stock) = followed();
     stock.ask_raw(&mut server, SESSION, 0, CREATE_SESSION, &4000i32.to_be_bytes());
     stock.answers(&mut server);
@@ -296,7 +296,7 @@ fn a_session_belongs_to_who_has_taken_it_up_last() {
 }
 
 #[test]
-fn sessions_live_as_long_as_their_clients_are_heard_there() {
+fn sessions_live_while_a_learner_reports_activity() {
     let (mut server, mut stock) = followed();
     for session in [SESSION, SESSION + 1] {
         stock.ask_raw(&mut server, session, 0, CREATE_SESSION, &2000i32.to_be_bytes());
@@ -342,7 +342,7 @@ fn a_server_with_data_from_elsewhere_is_refused() {
 }
 
 #[test]
-fn whoever_cannot_be_told_gets_a_new_copy() {
+fn a_learner_that_cannot_be_updated_gets_a_new_snapshot() {
     let mut server = SoloServer::with(ScenarioSetup { counter_max: 20, ..ScenarioSetup::default() });
     server.expect_learners(CONFIG);
     server.learners.as_mut().unwrap().lead(Some(1));
@@ -358,7 +358,7 @@ fn whoever_cannot_be_told_gets_a_new_copy() {
 
 /// A learner is trusted for its clients' identities and for nothing else.
 #[test]
-fn whatever_a_server_says_clients_of_ours_go_on() {
+fn arbitrary_learner_packets_do_not_affect_local_clients() {
     let dice = &mut StdRng::seed_from_u64(7);
     let (mut server, mut stock) = followed();
     let client = server.session(0);

@@ -17,7 +17,7 @@ fn local_sessions(server: &SoloServer) -> usize {
 }
 
 #[test]
-fn no_transaction_tells_of_a_session_that_reads() {
+fn a_session_that_only_reads_is_not_logged() {
     let mut server = server(true);
     let before = server.batches().len();
     let one = server.session(0);
@@ -50,7 +50,7 @@ fn something_ephemeral_makes_it_everybodys_in_order() {
 }
 
 #[test]
-fn without_upgrading_nothing_ephemeral() {
+fn ephemeral_creates_fail_without_upgrading() {
     let mut server = server(false);
     let one = server.session(0);
     assert_eq!(server.err(one, &create("/a")), Code::OK);
@@ -64,7 +64,7 @@ fn without_upgrading_nothing_ephemeral() {
 }
 
 #[test]
-fn it_moves_between_connections_of_its_server() {
+fn a_local_session_moves_between_connections_of_its_server() {
     let mut server = server(true);
     let (one, session) = server.connect(0, 0, [0; 16]);
     let (stranger, refused) = server.connect(1, session, [9; 16]);
@@ -78,7 +78,7 @@ fn it_moves_between_connections_of_its_server() {
 }
 
 #[test]
-fn silence_ends_it() {
+fn an_idle_local_session_expires() {
     let mut server = server(true);
     let (silent, alive) = (server.session(0), server.session(1));
     let before = server.batches().len();
@@ -92,7 +92,7 @@ fn silence_ends_it() {
 }
 
 #[test]
-fn there_are_no_more_than_so_many() {
+fn local_sessions_are_limited() {
     let mut server = server(true);
     let all: Vec<SoloClient> = (0..3).map(|shard| server.session(shard % 2)).collect();
     assert_eq!(server.err(all[0], &create_as("/e", CreateMode::Ephemeral)), Code::OK);

@@ -46,7 +46,7 @@ fn data_and_stat(body: &[u8]) -> (String, Stat) {
 }
 
 #[test]
-fn a_server_of_its_own_has_no_peers_to_change() {
+fn a_standalone_server_cannot_be_reconfigured() {
     for (may_change, refusal) in [(false, Code::RECONFIG_DISABLED), (true, Code::UNIMPLEMENTED)] {
         let mut server = ensemble(None, may_change);
         let client = server.session(0);
@@ -56,7 +56,7 @@ fn a_server_of_its_own_has_no_peers_to_change() {
 }
 
 #[test]
-fn the_first_leader_writes_down_who_is_in_the_ensemble() {
+fn the_first_leader_logs_the_membership() {
     let mut server = ensemble(Some(ONE), false);
     let client = server.operator();
     let (text, stat) = server.list(client);

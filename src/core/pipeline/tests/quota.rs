@@ -41,7 +41,7 @@ fn hard_limits_refuse_and_soft_ones_do_not() {
 }
 
 #[test]
-fn sums_that_a_client_has_spoilt_do_no_harm() {
+fn quota_stats_overwritten_by_a_client_do_no_harm() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=3");

@@ -36,7 +36,7 @@ fn lay_down(server: &mut SoloServer, client: SoloClient, records: &[u8], part_by
 }
 
 #[test]
-fn everything_is_what_it_was_and_nobody_has_a_session() {
+fn a_replacement_restores_the_tree_and_ends_all_sessions() {
     let mut server = guarded();
     let (writer, operator) = (server.session(0), server.session(1));
     [create("/a"), create("/a/b"), create_as("/held", CreateMode::Ephemeral)]
@@ -64,7 +64,7 @@ fn everything_is_what_it_was_and_nobody_has_a_session() {
 }
 
 #[test]
-fn what_makes_no_sense_changes_nothing() {
+fn a_malformed_snapshot_changes_nothing() {
     let mut server = guarded();
     let (stranger, operator) = (server.session(0), server.session(1));
     assert_eq!(server.err(stranger, &REPLACE), Code::NO_AUTH);

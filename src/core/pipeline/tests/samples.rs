@@ -5,7 +5,7 @@ use crate::timing::WriteStage;
 use falconer_wire::operation::Operation;
 
 #[test]
-fn a_dear_read_is_seen_with_its_price_and_its_time() {
+fn an_expensive_read_is_sampled_with_its_cost_and_time() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/big"));
@@ -43,7 +43,7 @@ fn every_write_goes_through_every_stage() {
 }
 
 #[test]
-fn watches_are_told_with_who_has_them() {
+fn watches_are_reported_with_their_clients() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     (0..5000).for_each(|n| server.send(one, n, &Request::Exists { path: format!("/many/{n}").into(), watch: true }));

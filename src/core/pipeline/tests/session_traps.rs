@@ -189,7 +189,7 @@ fn few_handshakes_are_with_the_pipeline_at_once() {
 }
 
 #[test]
-fn who_comes_back_goes_before_who_is_new() {
+fn resumed_sessions_have_priority_over_new_ones() {
     let mut server = SoloServer::new();
     let known: Vec<i64> = (0..50).map(|_| server.connect(0, 0, [0; 16]).1).collect();
     let back: Vec<SoloClient> = known.iter().map(|session| shake(&mut server, *session)).collect();

@@ -40,7 +40,7 @@ fn commit_unread(server: &mut SoloServer) {
 static LARGE: [u8; 1_000_000] = [b'x'; 1_000_000];
 
 #[test]
-fn reads_behind_a_write_are_weighed_with_what_it_writes() {
+fn reads_behind_a_write_are_charged_for_its_data() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     server.call(one, &create("/a"));
@@ -56,7 +56,7 @@ fn reads_behind_a_write_are_weighed_with_what_it_writes() {
 }
 
 #[test]
-fn reads_that_others_make_longer_wait_or_go() {
+fn reads_enlarged_by_other_writes_wait_or_are_closed() {
     for (is_followed, closed) in [(false, false), (true, true)] {
         let mut server = SoloServer::new();
         let (one, other) = (server.session(0), server.session(1));
@@ -77,7 +77,7 @@ fn reads_that_others_make_longer_wait_or_go() {
 }
 
 #[test]
-fn who_has_had_much_in_a_turn_waits_for_the_next() {
+fn a_client_over_its_budget_waits_for_the_next_iteration() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     create_large(&mut server, one, "/large", 1_000_000);
@@ -96,7 +96,7 @@ fn who_has_had_much_in_a_turn_waits_for_the_next() {
 }
 
 #[test]
-fn dear_writes_wait_for_each_other_and_nobody_for_them() {
+fn expensive_writes_delay_only_each_other() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     let clients = [server.session(0), server.session(0), server.session(0)];
@@ -162,7 +162,7 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
 }
 
 #[test]
-fn identities_one_by_one_take_several_turns() {
+fn many_auth_packets_take_several_iterations() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     let credentials: Vec<String> = (0..1200).map(|n| format!("{n}:p")).collect();
@@ -176,7 +176,7 @@ fn identities_one_by_one_take_several_turns() {
 }
 
 #[test]
-fn an_address_has_its_share_of_sessions() {
+fn sessions_per_address_are_limited() {
     let bounds = ShardLimits { sessions_per_address_max: 2, ..ShardLimits::default() };
     let mut server =
         SoloServer::with(ScenarioSetup { replica: ShardConfig { bounds, ..ShardConfig::default() }, ..ScenarioSetup::default() });
@@ -206,7 +206,7 @@ fn watch_again(paths: &[String], seen: i64) -> Vec<u8> {
 }
 
 #[test]
-fn many_watches_are_set_again_in_pieces() {
+fn many_watches_are_restored_in_chunks() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(0));
     server.call(one, &create("/a"));
@@ -224,7 +224,7 @@ fn many_watches_are_set_again_in_pieces() {
 }
 
 #[test]
-fn many_watches_of_a_connection_that_is_gone_go_in_pieces() {
+fn watches_of_a_closed_connection_are_dropped_in_chunks() {
     let mut server = SoloServer::new();
     let one = server.session(0);
     for n in 0..12_000 {
@@ -308,7 +308,7 @@ fn no_write_does_more_than_it_was_charged_for() {
 }
 
 #[test]
-fn a_session_owns_no_more_than_can_go_in_one_step() {
+fn ephemerals_per_session_are_limited_to_one_transaction() {
     let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     server.call(one, &create("/e"));
@@ -357,7 +357,7 @@ fn the_writes_of_all_shards_have_one_budget() {
 }
 
 #[test]
-fn shards_take_turns_with_dear_writes() {
+fn shards_take_turns_with_expensive_writes() {
     let mut server = SoloServer::new();
     let (dear, small) = ([server.session(0), server.session(1)], server.session(1));
     let raw = MultiOps::encode_ops(&vec![set("/", -1); 6000]);
@@ -369,7 +369,7 @@ fn shards_take_turns_with_dear_writes() {
 }
 
 #[test]
-fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_is_gone() {
+fn an_overestimated_write_of_a_closed_connection_does_not_block_large_writes() {
     let mut server = SoloServer::new();
     let (one, other) = (server.session(0), server.session(0));
     server.call(one, &create("/t"));
@@ -383,7 +383,7 @@ fn a_write_that_only_seems_endless_does_not_keep_large_ones_out_when_its_client_
 }
 
 #[test]
-fn a_few_large_nodes_that_were_removed_make_room_without_another_write() {
+fn deleting_large_nodes_frees_memory_without_another_write() {
     let mut server = SoloServer::with(ScenarioSetup { tree_bytes_max: 1_500_000, ..ScenarioSetup::default() });
     let one = server.session(0);
     ["/a", "/b"].into_iter().for_each(|path| create_large(&mut server, one, path, 1_000_000));

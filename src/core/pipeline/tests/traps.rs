@@ -278,7 +278,7 @@ fn a_container_that_was_never_used_goes_if_the_setting_says_so() {
 }
 
 #[test]
-fn a_client_of_another_ensemble_is_closed_without_a_word() {
+fn a_client_of_another_ensemble_is_closed_without_a_response() {
     let mut replica = ShardConfig::default();
     replica.auth.schemes.ensembles = vec!["here".into()];
     let mut server = SoloServer::with(ScenarioSetup { replica, ..ScenarioSetup::default() });
@@ -415,7 +415,7 @@ fn a_sync_behind_a_read_waits_for_it() {
 
 /// The `TreeState` applies a batch when it commits; a shard applies it later.
 #[test]
-fn a_watch_that_is_set_before_its_shard_passes_a_batch_hears_of_it() {
+fn a_watch_set_before_its_shard_applies_a_batch_fires() {
     let mut server = SoloServer::new();
     let (one, two) = (server.session(0), server.session(1));
     for request in [create("/w"), create("/t"), create("/t/x"), create_as("/e", CreateMode::Ephemeral)] {

@@ -51,7 +51,7 @@ fn observers_are_spread_over_the_followers_and_cost_the_leader_nothing() {
 }
 
 #[test]
-fn observers_feed_observers_when_the_followers_have_enough() {
+fn observers_relay_when_the_followers_are_at_capacity() {
     let (mut net, leader, epoch) = relaying(3, 6, 1);
     let sources = net.sources();
     assert!(sources.values().all(|source| *source != leader && *source != 0), "{sources:?}");
@@ -92,14 +92,14 @@ fn an_observer_leaves_a_server_that_falls_behind() {
 }
 
 #[test]
-fn without_anybody_who_feeds_them_observers_turn_to_the_leader() {
+fn without_relays_observers_fall_back_to_the_leader() {
     let (mut net, leader, epoch) = relaying(1, 1, 8);
     assert_eq!(net.sources()[&2], leader);
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
 }
 
 #[test]
-fn an_observer_gets_a_vote_although_another_server_feeds_it() {
+fn a_relayed_observer_can_be_promoted() {
     let (mut net, leader, epoch) = relaying(3, 1, 8);
     let others: Vec<u16> = (1..=3).filter(|id| *id != leader).collect();
     assert!(others.contains(&net.sources()[&4]));
@@ -137,7 +137,7 @@ fn an_observer_that_is_ahead_waits() {
 
 /// Reading the log for each batch would cost more than the batch.
 #[test]
-fn observers_that_keep_up_are_fed_from_memory() {
+fn observers_that_keep_up_are_served_from_memory() {
     for relays in [false, true] {
         let mut net = ZabTestNet::with(3, 2, |_| ZabStartState::fresh(7), |config| ZabConfig { relays, ..config });
         net.wait(1000);
