@@ -240,7 +240,7 @@ mod tests {
             ("[sasl]\nuser = 'bob'\n", "client.toml: sasl.password or sasl.password_file is missing"),
             ("[sasl]\npassword = 'x'\n", "client.toml: sasl.user is missing"),
             ("[sasl]\nuser = 'bob'\nkerberos = true\n", "client.toml: sasl.user and sasl.kerberos"),
-            ("[sasl]\nuser = 'bob'\npassword_file = 'none'\n", "client.toml: none: cannot be read"),
+            ("[sasl]\nuser = 'bob'\npassword_file = 'none'\n", "client.toml: cannot read none"),
         ] {
             let error = read("client.toml", text).unwrap_err();
             assert!(error.starts_with(said), "{error}");

@@ -21,7 +21,7 @@ const AUTHORITY_KEY: &str = "ca.key";
 const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Create certificates for the servers and clients of a small installation.
+/// Create TLS certificates for a small installation.
 #[derive(Args, Debug)]
 pub struct Certs {
     #[command(subcommand)]

@@ -25,7 +25,9 @@ const TARGETS: &[(&str, &[&str])] = &[
     ("falconer::pipeline::quota", &["falconer_core::prepare::quota"]),
     ("falconer::pipeline::learners", &["falconer_core::zk_learners"]),
     ("falconer::pipeline", &["falconer_core::sequencer", "falconer_core::shard", "falconer_core::prepare", "falconer_core::zk_learners"]),
+    ("falconer::server::pipeline", &["falconer_core::pipeline::iteration"]),
     ("falconer::server", &["falconer_core::pipeline"]),
+    ("falconer::runtime::core_thread", &["falconer_runtime::settings"]),
     ("falconer::runtime::readiness", &["falconer_runtime::os::readiness"]),
     ("falconer::runtime", &["falconer_runtime"]),
     ("falconer::logging", &["falconer_runtime::logging"]),
@@ -141,7 +143,9 @@ fn check(directive: &str) -> Result<(), String> {
         return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
     }
     match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| is_known_module(target))) {
-        Some(module) => Err(format!("unknown log module {module:?}: expected one of {}", MODULES.replace(' ', ", "))),
+        Some(module) => {
+            Err(format!("unknown log module {module:?}: expected {EXAMPLE}, with a prefix of one of {}", MODULES.replace(' ', ", ")))
+        }
         None => Ok(()),
     }
 }

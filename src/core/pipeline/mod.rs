@@ -11,8 +11,8 @@
 mod apply;
 mod backup;
 mod install;
+mod iteration;
 mod load;
-mod pipeline;
 mod replacement;
 pub mod solo;
 mod stopping;
@@ -21,8 +21,8 @@ mod tree;
 pub mod work;
 
 pub use backup::BackupSource;
+pub use iteration::{Pipeline, PipelineConfig};
 pub use load::{LoadError, load_snapshot, load_state, replay};
-pub use pipeline::{Pipeline, PipelineConfig};
 pub use stopping::ANSWERS_MS;
 pub use timeline::BatchTimeline;
 pub use tree::AppliedTree;

@@ -85,7 +85,7 @@ fn belong_together(a: &mut PeerLink, b: &mut PeerLink) -> bool {
 
 /// Returns credentials with a certificate from `tests/tls` that trust only the test CA.
 fn certified(file: &str) -> PeerCredentials {
-    let store = |file| read_store(&std::fs::read(format!("tests/tls/{file}")).unwrap(), "").unwrap();
+    let store = |file| read_store(&std::fs::read(format!("../../tests/tls/{file}")).unwrap(), "").unwrap();
     PeerCredentials { secret: PeerSecretKey::none(), tls: Some(PeerTlsConfig::new(&store(file), Some(&store("ca.pem")), true).unwrap()) }
 }
 
