@@ -106,7 +106,7 @@ pub struct RequestMix {
 }
 
 impl RequestMix {
-    /// Draws a request mix. Each class is disabled in a quarter of the mixes and dominant in a few.
+    /// Draws a request mix. Each class is disabled in a quarter of the mixes and five times as frequent in an eighth.
     pub fn roll(focus: WorkloadFocus, id: u64, dice: &mut SimRng) -> RequestMix {
         if focus == WorkloadFocus::Registers && id % 2 == 1 {
             return RequestMix::only(&[RequestClass::Register, RequestClass::Sync, RequestClass::Get]);

@@ -160,7 +160,7 @@ impl TreeState {
         }
     }
 
-    /// Reverses [`TreeState::before`] after the stat has changed. Returns the stat's contribution to the digest.
+    /// Reverses [`TreeState::before_stat_change`] after the stat has changed. Returns the stat's contribution to the digest.
     pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) -> u128 {
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
@@ -382,7 +382,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
     }
 
-    /// Like [`TreeState::before`], for a node that is about to gain a child.
+    /// Like [`TreeState::before_stat_change`], for a node that is about to gain a child.
     fn before_child(&mut self, number: u32, parent: HashedPath<'_>) {
         let state = &mut *self.state;
         if state.last_parent.is(parent.path) {

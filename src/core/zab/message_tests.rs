@@ -1,4 +1,4 @@
-//! Tests of the peer message encoding: every kind round-trips, and corrupted bytes are either rejected or the canonical encoding of another
+//! Tests of the peer message encoding: messages round-trip, and corrupted bytes are either rejected or the canonical encoding of another
 //! message.
 
 use super::message::*;
@@ -114,7 +114,7 @@ fn an_append_is_the_same_bytes_with_its_batch_beside_it() {
     assert_eq!(frame_len(&bytes), Ok(Some(bytes.len())));
 }
 
-/// Kinds of messages, as they are numbered on the wire.
+/// Wire numbers of the message kinds that the property tests generate.
 const KINDS: std::ops::RangeInclusive<u8> = 1..=18;
 
 /// Random field values for a message of any kind.

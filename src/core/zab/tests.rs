@@ -28,7 +28,7 @@ struct ZabTestServer {
 struct ZabTestNet {
     servers: BTreeMap<u16, ZabTestServer>,
     now_ms: u64,
-    /// Servers whose writes never become durable.
+    /// Servers whose writes never become durable. The logs of those in `stalled` accept no batches at all.
     stuck: BTreeSet<u16>,
     stalled: BTreeSet<u16>,
     /// Disconnects as (server, peer). `None` if the test expects none.
@@ -319,7 +319,7 @@ fn a_stopping_leader_is_replaced_before_the_election_timeout() {
     let now_ms = net.now_ms;
     net.zab(old).leave(now_ms);
     net.wait(20);
-    let (new, later) = net.leader().expect("at once");
+    let (new, later) = net.leader().expect("a successor is elected at once");
     assert!(new != old && later > epoch);
     net.wait(1000);
     assert_eq!(net.leader(), Some((new, later)));
@@ -345,7 +345,8 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     assert_eq!(net.leader(), Some((leader, epoch + 1)));
 }
 
-/// Includes a candidate removed from the voters: it has promised a later epoch and could otherwise never follow.
+/// This also holds for a non-voter: a candidate that was removed from the voters has promised a later epoch and could otherwise never
+/// follow.
 #[test]
 fn a_leader_renews_past_a_higher_promise() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
@@ -628,7 +629,7 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
     assert!(new != old && later == epoch + 1);
     assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Follow { epoch: later, leader: new }));
     net.wait(3 * KEPT_MS);
-    assert_eq!(net.leader(), Some((new, later)), "it stays");
+    assert_eq!(net.leader(), Some((new, later)), "leader stays");
     assert!(!net.zab(new).lacks_room());
 }
 

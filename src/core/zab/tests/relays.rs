@@ -135,7 +135,7 @@ fn an_observer_that_is_ahead_waits() {
     assert!(net.servers[&6].truncated.is_empty());
 }
 
-/// Reading the log for each batch would cost more than the batch.
+/// Without the batches in memory, every batch would need a log read, which costs more than sending it.
 #[test]
 fn observers_that_keep_up_are_served_from_memory() {
     for relays in [false, true] {
