@@ -252,7 +252,7 @@ def test_changes_are_those_of_a_client(admin):
     assert ask(port, "DELETE", "node?path=/a&below=true", **signed)[0] == 200
     assert client.exists("/a") is None
     assert ask(port, "DELETE", "node?path=/a", **signed) == (404, {"error": "Node /a does not exist."})
-    assert re.search(r"token at 127.0.0.1 deletes /a recursively", server.log())
+    assert re.search(r"user=token address=127.0.0.1 change=deletes /a recursively", server.log())
     client.close()
 
 

@@ -77,7 +77,7 @@ def test_every_page_by_clicks(browser, make_server):
         see(browser, '"mode": "a"')
         # A node without children stands among its siblings.
         assert browser.find_element(By.CSS_SELECTOR, "[aria-current=true]").get_attribute("textContent") == "config"
-        see(browser, "Anyone may do everything")
+        see(browser, "Anyone: all permissions")
         shoot(browser, f"node-{size}")
         jump = browser.find_element(By.CSS_SELECTOR, "input[type=search]")
         jump.send_keys("/app/worker", Keys.ENTER)
@@ -210,7 +210,7 @@ def test_a_node_from_its_creation_to_its_end(browser, make_server):
     browser.find_element(By.CSS_SELECTOR, "dialog input[value=d]").click()
     shoot(browser, "permissions")
     press(browser, "Save", "dialog")
-    see(browser, "Anyone may create children, read, write, change permissions")
+    see(browser, "Anyone: create children, read, write, change permissions")
 
     jump = browser.find_element(By.CSS_SELECTOR, "input[type=search]")
     jump.send_keys("JOB-1", Keys.ENTER)

@@ -65,7 +65,7 @@ def test_connections_from_one_address(server, bystander):
             return 0
 
     assert wire.eventually(refused) >= 1
-    assert "refused, too many connections from this address (maxClientCnxns 12)" in server.log()
+    assert "connection rejected: too many connections from this address (maxClientCnxns 12)" in server.log()
 
 
 def test_sessions(server, bystander):
