@@ -137,7 +137,9 @@ fn default_election_port(peer_port: u16) -> u16 {
     peer_port.checked_add(1000).unwrap_or_else(|| peer_port - 1000)
 }
 
-fn bracketed(host: &str) -> String {
+/// Encloses an IPv6 address in brackets, so that a port can follow it.
+#[doc(hidden)]
+pub fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 

@@ -268,12 +268,14 @@ fn observers(stats: &ServerStats) -> CommandResult {
 }
 
 fn voting_view(stats: &ServerStats) -> CommandResult {
-    let servers = member(stats).map_or(Vec::new(), |(_, _, servers)| servers);
-    let voters = servers.into_iter().filter(|server| !server.is_observer).map(|server| {
+    let text = member(stats).map_or("", |(_, ensemble, _)| ensemble.membership.as_str());
+    let voters = membership::members(text).filter(|server| !server.observer).map(|server| {
+        let others = server.others.iter().map(|other| (&other.host, other.election_port));
+        let elections = std::iter::once((&server.host, server.election_port)).chain(others);
         let shown = json!({
-            "server_addresses": [server.peer_address],
-            "election_addresses": [server.election_address],
-            "client_address": server.client_address.unwrap_or_default(),
+            "server_addresses": server.places().map(|(host, port)| membership::address(host, port)).collect::<Vec<_>>(),
+            "election_addresses": elections.map(|(host, port)| membership::address(host, port)).collect::<Vec<_>>(),
+            "client_address": membership::client_address(&server).unwrap_or_default(),
             "learner_type": "participant",
         });
         (server.id.to_string(), shown)
@@ -473,5 +475,19 @@ mod tests {
         let connections = connections(&leader(), true);
         let count = |name: &str| connections[name].as_array().unwrap().len();
         assert_eq!((count("connections"), count("secure_connections")), (1, 1));
+    }
+
+    #[test]
+    fn voting_view_lists_every_address() {
+        let mut stats = ServerStats { replication: Some(ReplicationStats::default()), ..ServerStats::default() };
+        let membership = "server.1=a:1:2|[::1]:3:4:participant;0.0.0.0:9\nserver.2=b:1:2:observer\nversion=0".into();
+        stats.settings.ensemble = Some(EnsembleSettings { membership, ..EnsembleSettings::default() });
+        let voter = json!({
+            "server_addresses": ["a:1", "[::1]:3"],
+            "election_addresses": ["a:2", "[::1]:4"],
+            "client_address": "0.0.0.0:9",
+            "learner_type": "participant",
+        });
+        assert_eq!(voting_view(&stats), Ok(json!({ "current_config": { "1": voter } })));
     }
 }
