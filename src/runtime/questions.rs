@@ -21,7 +21,7 @@ use falconer_core::conn_id::ConnId;
 use falconer_core::log::snapshot;
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
-use falconer_core::shard::{self, ShardStats, WatchSample};
+use falconer_core::shard::{self, EnsembleAuthCounts, ShardStats, WatchSample};
 use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
 use falconer_core::tree::TreeView;
 use falconer_core::watch::WatchTableCursor;
@@ -210,6 +210,11 @@ impl AdminHandler {
             watch_count: sum(|r| r.watches),
             data_watches: sum(|r| r.data_watches),
             traffic: traffic(reports),
+            ensemble_auth: EnsembleAuthCounts {
+                success: sum(|r| r.figures.ensemble_auth.success),
+                fail: sum(|r| r.figures.ensemble_auth.fail),
+                skip: sum(|r| r.figures.ensemble_auth.skip),
+            },
             limits: limits(reports),
             rate_waits: self.server.rates().waits().map(|(_, waits)| waits).collect(),
             trace_mask: self.trace_mask,

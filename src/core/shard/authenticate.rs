@@ -21,9 +21,16 @@ impl Shard {
         // This scheme checks the ensemble's name and adds no identity. An error is fatal to the client, so a mismatch closes the connection
         // without a response and the client tries another server.
         if scheme == "ensemble" && !self.config.auth.schemes.ensembles.is_empty() {
-            if self.config.auth.schemes.is_ensemble(credentials.unwrap_or_default()) {
+            let (name, counts) = (credentials.unwrap_or_default(), &mut self.stats.ensemble_auth);
+            if self.config.auth.schemes.is_ensemble(name) {
+                if name.is_empty() {
+                    counts.skip += 1;
+                } else {
+                    counts.success += 1;
+                }
                 response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
             } else {
+                counts.fail += 1;
                 if let Some(audit) = &mut self.audit {
                     audit.refuses(conn, "addAuth", None);
                 }

@@ -25,6 +25,7 @@ pub struct ShardStats {
     pub connection_requests: u64,
     pub connections_rejected: u64,
     pub auth_failures: u64,
+    pub ensemble_auth: EnsembleAuthCounts,
     /// Connections closed because TLS failed.
     pub handshakes_failed: u64,
     /// Connections closed by the handshake timeout.
@@ -59,6 +60,17 @@ pub struct ShardStats {
     pub writes_refused: RejectedWriteCounts,
     /// Connections closed because of an out-of-order response from the leader.
     pub answers_astray: u64,
+}
+
+/// Auth packets with the `ensemble` scheme, by outcome.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct EnsembleAuthCounts {
+    /// The name matched.
+    pub success: u64,
+    /// The name did not match, and the connection was closed.
+    pub fail: u64,
+    /// The name was empty and was not checked.
+    pub skip: u64,
 }
 
 /// Failed writes of this shard's clients, for the error codes that limits can cause.

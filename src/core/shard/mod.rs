@@ -36,7 +36,7 @@ use crate::id_map::IdMap;
 pub use credit::CreditPool;
 use deliver::WatchDelivery;
 use falconer_wire::zxid::Zxid;
-pub use figures::ShardStats;
+pub use figures::{EnsembleAuthCounts, ShardStats};
 use leaving::ShardShutdown;
 use long::LongReads;
 pub use long::{LongRead, LongReply};

@@ -13,7 +13,7 @@ use std::fmt::Write;
 pub const OWN_PREFIX: &str = "falconer_";
 
 /// ZooKeeper counters that are always zero in Falconer. They are exported because dashboards and alerts query them.
-pub(super) const ALWAYS_ZERO: [&str; 14] = [
+pub(super) const ALWAYS_ZERO: [&str; 11] = [
     "connection_drop_count",
     "response_packet_cache_hits",
     "response_packet_cache_misses",
@@ -25,9 +25,6 @@ pub(super) const ALWAYS_ZERO: [&str; 14] = [
     "dead_watchers_cleared",
     "add_dead_watcher_stall_time",
     "tls_handshake_exceeded",
-    "ensemble_auth_success",
-    "ensemble_auth_fail",
-    "ensemble_auth_skip",
 ];
 
 /// One metric value.
@@ -131,6 +128,11 @@ impl MetricList {
             ("digest_mismatches_count", stats.skipped_changes),
         ]);
         ALWAYS_ZERO.into_iter().for_each(|name| self.add(name, MetricValue::Counter(0)));
+        self.counters([
+            ("ensemble_auth_success", stats.ensemble_auth.success),
+            ("ensemble_auth_fail", stats.ensemble_auth.fail),
+            ("ensemble_auth_skip", stats.ensemble_auth.skip),
+        ]);
         self.gauges([("local_sessions", stats.local_session_count), ("outstanding_tls_handshake", 0)]);
         self.add("connection_drop_probability", MetricValue::Average(0.0));
         let (sizes, log) = (traffic.response_sizes, &stats.totals.log);
@@ -543,5 +545,14 @@ mod tests {
             rest = if rest.starts_with('[') { rest.split_once(']').map_or("", |(_, after)| after) } else { rest };
         }
         found
+    }
+
+    #[test]
+    fn ensemble_auth_outcomes_are_exported() {
+        let ensemble_auth = falconer_core::shard::EnsembleAuthCounts { success: 3, fail: 2, skip: 1 };
+        let text = prometheus(&ServerStats { ensemble_auth, ..ServerStats::default() });
+        for sample in ["ensemble_auth_success 3", "ensemble_auth_fail 2", "ensemble_auth_skip 1"] {
+            assert!(text.lines().any(|line| line == sample), "{sample}");
+        }
     }
 }

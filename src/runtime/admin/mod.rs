@@ -21,6 +21,7 @@ pub mod web;
 pub use falconer_core::timing::Latency;
 
 use api::NodeWatchers;
+use falconer_core::shard::EnsembleAuthCounts;
 use falconer_core::timing::{LatencyHistogram, SizeStats};
 use falconer_wire::zxid::Zxid;
 use history::{HistoryPoint, LatencyTotals, LatencyWindows};
@@ -97,6 +98,7 @@ pub struct ServerStats {
     pub watching_connections: u64,
     pub watched_paths: u64,
     pub traffic: TrafficStats,
+    pub ensemble_auth: EnsembleAuthCounts,
     pub limits: LimitCounters,
     /// Number of times each rate limit delayed a client, in configuration order.
     pub rate_waits: Vec<u64>,
