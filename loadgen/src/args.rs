@@ -5,12 +5,13 @@ use crate::compare::{Side, parse_side};
 use crate::content::SizeDistribution;
 use crate::during::BackgroundCommand;
 use crate::gates::Gates;
-use crate::pace::{Arrivals, RateStep, Schedule, duration};
+use crate::pace::{Arrivals, RateStep, Schedule};
 use crate::server::Server;
 use crate::spec::{OperationKind, WorkloadSpec};
 use crate::stream::Security;
 use clap::{Args, Parser, Subcommand};
 use falconer::cli::TlsOptions;
+use falconer::cli::parse_duration;
 use falconer::config::SaslLogin;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -133,7 +134,7 @@ pub struct TargetArgs {
     #[arg(long, default_value_t = 30_000)]
     pub reply_timeout_ms: u64,
     /// Time limit for each phase.
-    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = duration)]
+    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse_duration)]
     pub limit: Duration,
 }
 
@@ -161,13 +162,13 @@ pub struct LoadArgs {
     #[arg(long, short, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
     /// Duration of the measured phase.
-    #[arg(long, short, default_value = "5", value_name = "TIME", value_parser = duration)]
+    #[arg(long, short, default_value = "5", value_name = "TIME", value_parser = parse_duration)]
     pub duration: Duration,
     /// Measure this many operations instead of a fixed duration.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub ops: Option<u64>,
     /// Duration of the unmeasured warm-up.
-    #[arg(long, short, default_value = "2", value_name = "TIME", value_parser = duration)]
+    #[arg(long, short, default_value = "2", value_name = "TIME", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Run an open loop at this many operations per second (50k), or in repeating steps (10k:5s,50k:1s).
     #[arg(long, value_parser = Schedule::parse, value_name = "RATE")]
@@ -286,7 +287,7 @@ impl LoadArgs {
 
     /// Returns the commands scheduled with `--at`.
     pub fn actions(&self) -> Result<Vec<Action>, String> {
-        let action = |pair: &[String]| Ok(Action { at: duration(&pair[0])?, command: pair[1].clone() });
+        let action = |pair: &[String]| Ok(Action { at: parse_duration(&pair[0])?, command: pair[1].clone() });
         self.at.chunks(2).map(action).collect()
     }
 }

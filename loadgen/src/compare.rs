@@ -4,8 +4,8 @@
 use crate::difference::Ratio;
 use crate::report::{Report, si, us_text};
 use crate::server::Server;
+use falconer::cli::markdown_table;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 
 /// One service in a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -140,25 +140,7 @@ pub fn text(sides: &[SideReports]) -> String {
         let shares = shares.iter().map(|percent| format!("{percent:6.2} %")).collect();
         spread.push([vec![format!("up to {}", us_text(upper_us))], shares].concat());
     }
-    format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown(&rows(sides)), markdown(&spread))
-}
-
-/// Formats a Markdown table with aligned columns. The first row is the header.
-pub fn markdown(rows: &[Vec<String>]) -> String {
-    let columns = rows.first().map_or(0, Vec::len);
-    let widths: Vec<usize> = (0..columns).map(|at| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0).max(3)).collect();
-    let mut out = String::new();
-    for (at, row) in rows.iter().enumerate() {
-        for (cell, width) in row.iter().zip(&widths) {
-            let _ = write!(out, "| {cell:width$} ");
-        }
-        out += "|\n";
-        if at == 0 {
-            widths.iter().for_each(|width| out += &format!("|{}", "-".repeat(width + 2)));
-            out += "|\n";
-        }
-    }
-    out
+    format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown_table(&rows(sides)), markdown_table(&spread))
 }
 
 /// Parses `NAME=HOST:PORT[,HOST:PORT...][@PID]`.

@@ -2,8 +2,9 @@
 //!
 //! Conditions always fail if the load generator was the bottleneck.
 
-use crate::pace::{count, duration};
+use crate::pace::count;
 use crate::report::{Report, us_text};
+use falconer::cli::parse_duration;
 use std::str::FromStr;
 
 /// The quantity that a condition tests. Times are in microseconds and rates are per second.
@@ -104,7 +105,7 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
     };
     let limit = match value.strip_suffix("*mean") {
         Some(factor) if matches!(field, GateField::Worst) => GateLimit::OfMean(count(factor)?),
-        _ if field.is_time() && value.ends_with('s') => GateLimit::Value(duration(value)?.as_secs_f64() * 1e6),
+        _ if field.is_time() && value.ends_with('s') => GateLimit::Value(parse_duration(value)?.as_secs_f64() * 1e6),
         _ if field.is_time() => return Err(format!("{text:?}: expected a duration with a unit, such as 5ms")),
         _ => GateLimit::Value(count(value)?),
     };

@@ -3,6 +3,7 @@
 //! The schedule never slips or skips: an operation keeps its due time, however late the worker is.
 
 use crate::content::XorShiftRng;
+use falconer::cli::parse_duration;
 use std::time::Duration;
 
 const SECOND_NS: f64 = 1e9;
@@ -39,7 +40,7 @@ impl Schedule {
         let parts: Vec<&str> = text.split(',').collect();
         let step = |(at, part): (usize, &&str)| {
             let (rate, length) = match part.split_once(':') {
-                Some((rate, length)) => (rate, Some(duration(length)?)),
+                Some((rate, length)) => (rate, Some(parse_duration(length)?)),
                 None => (*part, None),
             };
             if length.is_none() && at + 1 < parts.len() {
@@ -157,22 +158,6 @@ pub fn count(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Parses a duration such as 500ms, 10s or 2m. A bare number means seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    let split = text.find(|c: char| c.is_alphabetic()).unwrap_or(text.len());
-    let unit_s = match &text[split..] {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" | "" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("{text:?} is not a duration (such as 500ms, 10s, 2m)")),
-    };
-    let number: f64 = text[..split].parse().map_err(|_| format!("{text:?} is not a duration (such as 500ms, 10s, 2m)"))?;
-    Duration::try_from_secs_f64(number * unit_s).map_err(|error| format!("{text:?}: {error}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -227,13 +212,8 @@ mod tests {
     #[test]
     fn words_for_rates_and_times() {
         assert_eq!(count("1.5M"), Ok(1.5e6));
-        assert_eq!(duration("250us"), Ok(Duration::from_micros(250)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
         for bad in ["", "k", "-1", "5x", "inf"] {
             assert!(count(bad).is_err(), "{bad}");
-        }
-        for bad in ["", "s", "-1s", "5 parsec"] {
-            assert!(duration(bad).is_err(), "{bad}");
         }
         for bad in ["1k,2k", "0", "1k:0s", "1k:2s,"] {
             assert!(Schedule::parse(bad).is_err(), "{bad}");

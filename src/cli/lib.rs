@@ -11,6 +11,7 @@ mod commands;
 mod connection;
 mod digest;
 pub mod doctor;
+mod duration;
 mod ensemble;
 mod ensemble_files;
 mod error;
@@ -35,6 +36,7 @@ mod shell;
 mod status;
 mod subtree_archive;
 mod survivor;
+mod table;
 mod takeover;
 mod tls_check;
 mod top;
@@ -63,6 +65,10 @@ pub use status::{StatusCommand, run as status};
 pub use takeover::{Takeover, run as takeover};
 pub use tls_check::{TlsCommand, run as tls};
 pub use top::{TopArguments, run as top};
+
+// Shared with the load generator.
+#[doc(hidden)]
+pub use {duration::parse_duration, table::markdown_table};
 
 use clap::{FromArgMatches, Parser, Subcommand};
 use commands::with_two_dashes;

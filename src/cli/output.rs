@@ -130,15 +130,6 @@ impl CommandOutput {
     }
 }
 
-/// Formats table rows as lines with aligned columns.
-pub fn aligned(rows: &[Vec<String>]) -> Vec<String> {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column| rows.iter().filter_map(|row| row.get(column)).map(|cell: &String| cell.chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |row: &Vec<String>| row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect::<Vec<_>>().join("  ");
-    rows.iter().map(|row| line(row).trim_end().to_owned()).collect()
-}
-
 /// JSON form of a node, with only the requested fields.
 #[derive(Serialize, Default)]
 pub struct NodeJson<'a> {

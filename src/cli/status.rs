@@ -3,8 +3,9 @@
 use crate::Exit;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::{CommandOutput, aligned, print};
+use crate::output::{CommandOutput, print};
 use crate::secured::TlsOptions;
+use crate::table::aligned;
 use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use falconer_runtime::admin::membership;

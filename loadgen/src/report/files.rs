@@ -2,7 +2,7 @@
 //! as the JSON report.
 
 use super::{Report, us_text};
-use crate::compare::markdown;
+use falconer::cli::markdown_table;
 use std::fmt::Write;
 
 /// Formats one CSV line per second.
@@ -33,10 +33,10 @@ pub fn md(report: &Report) -> String {
         let _ = writeln!(out, "**INVALID**: {why}\n");
     }
     if !report.curve.is_empty() {
-        out += &markdown(&curve_rows(report));
+        out += &markdown_table(&curve_rows(report));
         out += "\n";
     }
-    out += &markdown(&rows);
+    out += &markdown_table(&rows);
     out
 }
 

@@ -1,7 +1,7 @@
 //! Plain-text reports: a full screen, or a one-line summary.
 
 use super::{LatencySummary, Report, curve_rows};
-use crate::compare::markdown;
+use falconer::cli::markdown_table;
 use falconer::wire::code::Code;
 use std::fmt::Write;
 
@@ -62,7 +62,7 @@ pub fn screen(report: &Report) -> String {
     }
     latency_lines(f, report);
     stability_lines(f, report);
-    for line in markdown(&curve_rows(report)).lines().filter(|_| !report.curve.is_empty()) {
+    for line in markdown_table(&curve_rows(report)).lines().filter(|_| !report.curve.is_empty()) {
         let _ = writeln!(f, "    {line}");
     }
     resource_lines(f, report);

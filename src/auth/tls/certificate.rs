@@ -2,6 +2,7 @@
 
 use super::der::{DerReader, DerValue, tag};
 use super::name;
+use jiff::civil::{DateTime, datetime};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Unverified fields of an X.509 certificate.
@@ -138,15 +139,11 @@ fn seconds(time: DerValue<'_>) -> Option<i64> {
         _ => return None,
     };
     let mut pairs = rest.chunks_exact(2).map(number);
-    let mut next = || pairs.next().flatten();
+    let mut next = || i8::try_from(pairs.next()??).ok();
     let (month, day, hour, minute, second) = (next()?, next()?, next()?, next()?, next()?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    // Days since 1970 in the Gregorian calendar, computed with years that begin in March.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + (153 * month + 2) / 5 + day - 1 - 719_468;
-    Some(((days * 24 + hour) * 60 + minute) * 60 + second)
+    // The seconds are added separately, because `DateTime` has no leap second.
+    let time = DateTime::new(i16::try_from(year).ok()?, month, day, hour, minute, 0, 0).ok()?;
+    (second <= 60).then(|| time.duration_since(datetime(1970, 1, 1, 0, 0, 0, 0)).as_secs() + i64::from(second))
 }
 
 fn number(digits: &[u8]) -> Option<i64> {
@@ -185,7 +182,7 @@ mod tests {
         assert_eq!(at(tag::UTC_TIME, "491231235959Z"), Some(2_524_607_999));
         assert_eq!(at(tag::GENERALIZED_TIME, "20240229120001Z"), Some(1_709_208_001));
         assert_eq!(at(tag::GENERALIZED_TIME, "99991231235959Z"), Some(253_402_300_799));
-        for bad in ["", "Z", "700101000000", "701301000000Z", "7001010000aaZ"] {
+        for bad in ["", "Z", "700101000000", "701301000000Z", "700230000000Z", "700101000061Z", "7001010000aaZ"] {
             assert_eq!(at(tag::UTC_TIME, bad), None, "{bad}");
         }
     }

@@ -1,6 +1,7 @@
 //! `find`: searches for nodes by name, type, size and age.
 
 use super::{ClientConnection, CommandOutput, RunCommand};
+use crate::duration::parse_duration;
 use crate::error::CliError;
 use crate::output::kind;
 use crate::path;
@@ -21,10 +22,10 @@ pub struct Find {
     #[arg(short, long, value_enum)]
     kind: Option<NodeTypeFilter>,
     /// Last modified at least this long ago, such as 90s, 15m, 12h or 30d.
-    #[arg(long, value_name = "AGE", value_parser = age)]
+    #[arg(long, value_name = "AGE", value_parser = parse_duration)]
     older: Option<Duration>,
     /// Last modified at most this long ago.
-    #[arg(long, value_name = "AGE", value_parser = age)]
+    #[arg(long, value_name = "AGE", value_parser = parse_duration)]
     newer: Option<Duration>,
     /// Has more than this many bytes of data.
     #[arg(long, value_name = "BYTES")]
@@ -96,19 +97,6 @@ fn matches(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// Parses a number with a unit; the default unit is seconds.
-fn age(text: &str) -> Result<Duration, String> {
-    let (number, unit_s) = match text.char_indices().last() {
-        Some((at, 's')) => (&text[..at], 1),
-        Some((at, 'm')) => (&text[..at], 60),
-        Some((at, 'h')) => (&text[..at], 3600),
-        Some((at, 'd')) => (&text[..at], 86_400),
-        _ => (text, 1),
-    };
-    let number: u64 = number.parse().map_err(|_| "expected a number followed by s, m, h or d".to_string())?;
-    Ok(Duration::from_secs(number.saturating_mul(unit_s)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,12 +109,5 @@ mod tests {
         for (pattern, name) in [("", "a"), ("a", "ab"), ("a?", "a"), ("a*b", "abc")] {
             assert!(!matches(pattern, name), "{pattern} {name}");
         }
-    }
-
-    #[test]
-    fn ages_have_units() {
-        assert_eq!(age("15m"), Ok(Duration::from_secs(900)));
-        assert_eq!((age("7"), age("2d")), (Ok(Duration::from_secs(7)), Ok(Duration::from_secs(172_800))));
-        assert!(age("").is_err() && age("d").is_err() && age("1w").is_err());
     }
 }

@@ -3,8 +3,8 @@
 
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
-use crate::output::aligned;
 use crate::status::{behind, free};
+use crate::table::aligned;
 use clap::{Args, ValueEnum};
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::admin::findings::{SurveyedServer, health};

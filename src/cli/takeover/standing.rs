@@ -1,6 +1,7 @@
 //! Status of the shadow servers: formats the status table and lists the problems that prevent a switch. Does no I/O.
 
 use super::server_name;
+use crate::table::aligned;
 use falconer_core::zookeeper::{CutoverState, DigestStatus, TakeoverBarrier, ZkLinkPhase};
 use falconer_wire::members::Member;
 use falconer_wire::zxid::Zxid;
@@ -124,11 +125,9 @@ pub fn page(found: &[SurveyedShadow<'_>]) -> String {
         writeln!(out, "The leader of the old ensemble is server {leader}, in epoch {}.\n", best.epoch).expect("a string");
     }
     let head = ["SERVER", "STATE", "BEHIND", "ZXID", "NODES", "SESSIONS", "DIGEST"].map(str::to_owned);
-    let rows: Vec<[String; 7]> = std::iter::once(head).chain(found.iter().map(row)).collect();
-    let widths: Vec<usize> = (0..7).map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0)).collect();
-    for row in &rows {
-        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        writeln!(out, "{}", cells.join("  ").trim_end()).expect("a string");
+    let rows: Vec<Vec<String>> = std::iter::once(head).chain(found.iter().map(row)).map(Vec::from).collect();
+    for line in aligned(&rows) {
+        writeln!(out, "{line}").expect("a string");
     }
     out
 }

@@ -535,27 +535,10 @@ pub(super) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> O
     names
         .filter(|name| !name.ends_with('*'))
         .map(|name| {
-            let distance = edit_distance(&wanted, &name.to_ascii_lowercase());
+            let distance = strsim::levenshtein(&wanted, &name.to_ascii_lowercase());
             (if last(name) == last(&wanted) { distance.min(2) } else { distance }, name)
         })
         .min_by_key(|(distance, _)| *distance)
         .filter(|(distance, _)| *distance <= 2)
         .map(|(_, name)| name)
-}
-
-/// Returns the Levenshtein distance, or `usize::MAX` if the lengths alone rule out a typo.
-fn edit_distance(a: &str, b: &str) -> usize {
-    if a.len().abs_diff(b.len()) > 2 {
-        return usize::MAX;
-    }
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, y) in b.bytes().enumerate() {
-            let changed = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
