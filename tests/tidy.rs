@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Crates whose top-level modules must not import each other in cycles.
-const ACYCLIC: &[&str] = &["auth", "core", "runtime"];
+const ACYCLIC: &[&str] = &["auth", "cli", "core", "runtime", "wire"];
 
 /// Code that uses no clock, file, socket, thread or random source.
 const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];

@@ -47,7 +47,9 @@ pub struct Ensemble {
 
 /// Runs the ensemble until it is stopped or the last server exits.
 pub fn run(arguments: &Ensemble) -> Exit {
-    let members = match LocalEnsemblePlan::of(arguments).and_then(|plan| plan.write(&arguments.data_dir)) {
+    let Ensemble { servers, observers, base_port, shards, .. } = *arguments;
+    let plan = LocalEnsemblePlan::new(servers, observers, base_port, shards, arguments.certs.as_deref());
+    let members = match plan.and_then(|plan| plan.write(&arguments.data_dir)) {
         Ok(members) => members,
         Err(what) => {
             tell_line!("{what}");

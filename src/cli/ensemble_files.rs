@@ -2,7 +2,6 @@
 //!
 //! Configuration files are written once and never overwritten. Existing files must match the requested numbers of servers and observers.
 
-use crate::ensemble::Ensemble;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use falconer_runtime::config::{self, ConfigSources};
@@ -55,9 +54,8 @@ pub struct LocalEnsemblePlan {
 }
 
 impl LocalEnsemblePlan {
-    pub fn of(arguments: &Ensemble) -> Result<LocalEnsemblePlan, String> {
-        let Ensemble { servers, observers, base_port, shards, .. } = *arguments;
-        let certs = arguments.certs.as_deref().map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
+    pub fn new(servers: u16, observers: u16, base_port: u16, shards: u16, certs: Option<&Path>) -> Result<LocalEnsemblePlan, String> {
+        let certs = certs.map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
         if servers + observers >= PEER_PORTS || base_port.checked_add(ADMIN_PORTS + servers + observers).is_none() {
             return Err(format!("--base-port {base_port} is too high for {} servers", servers + observers));
         }

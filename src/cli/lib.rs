@@ -4,6 +4,7 @@
 
 mod access;
 mod backup;
+mod batch_reader;
 mod certs;
 mod changes;
 mod client;
@@ -27,6 +28,7 @@ mod mirror;
 mod new_data_dir;
 mod output;
 mod overview;
+mod parents;
 mod path;
 mod progress;
 mod recover;

@@ -4,7 +4,7 @@
 //! Each batch is checksummed and includes the previous batch's checksum. Only the last batch is marked committed, so truncation is
 //! detected.
 
-use crate::backup::read_batch;
+use crate::batch_reader::read_batch;
 use crate::error::CliError;
 use crate::transfer::SubtreeEntry;
 use falconer_core::tree::owner::NodeOwner;

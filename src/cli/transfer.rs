@@ -1,10 +1,10 @@
 //! Reads and writes subtrees for `cp`, `dump` and `load`. Preserves data, ACLs and node types, and batches writes into multi transactions.
 //! Ephemeral nodes are skipped because they belong to a session.
 
-use crate::commands::create::create_parents;
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::output::NodeDataJson;
+use crate::parents::create_parents;
 use crate::path;
 use crate::progress::NodeProgress;
 use crate::walk::{SubtreeWalk, WalkedNode};

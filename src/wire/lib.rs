@@ -8,7 +8,7 @@ pub mod archived;
 pub mod batch;
 pub mod code;
 pub mod create_mode;
-pub mod extension;
+mod framing;
 pub mod jute;
 pub mod limits;
 pub mod marks;
@@ -22,3 +22,5 @@ pub mod text;
 pub mod txn;
 pub mod version;
 pub mod zxid;
+
+pub use request::extension;

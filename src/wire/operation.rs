@@ -1,6 +1,6 @@
 //! Request categories for metrics and reports. Equivalent opcodes share a category.
 
-use crate::extension::opcode as more;
+use crate::request::extension::opcode as more;
 use crate::request::opcode;
 
 /// A request category.

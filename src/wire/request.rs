@@ -3,11 +3,14 @@
 //! A decoded request borrows from its frame. Lists are validated once and then iterated in place. Unknown opcodes and malformed records
 //! produce the same two errors as in ZooKeeper.
 
+pub mod extension;
+
 use crate::create_mode::CreateMode;
-use crate::extension::{self, ExtensionRequest};
+use crate::framing::{end_frame, multi_end, multi_header};
 use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
 use crate::limits::MULTI_OPS_MAX;
 use crate::txn::AclRef;
+use extension::ExtensionRequest;
 use std::borrow::Cow;
 
 /// ZooKeeper's `ZooDefs.OpCode`.
@@ -45,7 +48,7 @@ pub mod opcode {
 
     /// Returns the abbreviation that `cons` prints. An extension uses that of the standard request it extends.
     pub fn short_name(op: i32) -> &'static str {
-        use crate::extension::opcode as more;
+        use super::extension::opcode as more;
         match op {
             CREATE | CREATE2 | CREATE_CONTAINER | CREATE_TTL | more::CREATE_IF_NOT_EXISTS => "CREA",
             DELETE | more::REMOVE_RECURSIVE | more::TRY_REMOVE => "DELE",
@@ -406,7 +409,7 @@ impl<'a> Request<'a> {
         write_i32(out, xid);
         write_i32(out, self.opcode());
         self.encode(out);
-        crate::response::end_frame(out, mark);
+        end_frame(out, mark);
     }
 }
 
@@ -691,10 +694,10 @@ impl<'a> MultiOps<'a> {
     pub fn encode_ops(ops: &[Request<'_>]) -> Vec<u8> {
         let mut raw = Vec::new();
         for op in ops {
-            crate::response::multi_header(&mut raw, op.opcode(), false, -1);
+            multi_header(&mut raw, op.opcode(), false, -1);
             op.encode(&mut raw);
         }
-        crate::response::multi_end(&mut raw);
+        multi_end(&mut raw);
         raw
     }
 

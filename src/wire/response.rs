@@ -1,12 +1,14 @@
 //! Encoding and decoding of responses and watch events. Encoding appends whole frames to an output buffer and allocates nothing else.
 
 use crate::code::Code;
-use crate::extension::opcode as extension;
 use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
 use crate::record::{ConnectResponse, STATE_SYNC_CONNECTED, Stat, xid as xids};
+use crate::request::extension::opcode as extension;
 use crate::request::{AclList, StringList, opcode};
 use crate::zxid::Zxid;
 use std::borrow::Cow;
+
+pub use crate::framing::{end_frame, multi_end, multi_header};
 
 /// Starts a response frame and returns its offset. Append the record, then pass the offset to [`end_frame`].
 #[must_use]
@@ -23,12 +25,6 @@ pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize 
 /// Returns the result code of the first response in `frames`.
 pub fn error_of(frames: &[u8]) -> Option<Code> {
     frames.get(16..20).map(|err| Code(i32::from_be_bytes(err.try_into().expect("four bytes"))))
-}
-
-/// Fills in the length of the frame that starts at `mark`.
-pub fn end_frame(out: &mut [u8], mark: usize) {
-    let len = (out.len() - mark - 4) as i32;
-    out[mark..mark + 4].copy_from_slice(&len.to_be_bytes());
 }
 
 /// Appends a response without a record, for an error or an operation that returns nothing.
@@ -51,22 +47,10 @@ pub fn watch_event(out: &mut Vec<u8>, zxid: Zxid, kind: i32, path: &str) {
     end_frame(out, mark);
 }
 
-/// Appends the header that precedes each result of a multi and follows the last. `err` is -1 where it is unused.
-pub fn multi_header(out: &mut Vec<u8>, kind: i32, done: bool, err: i32) {
-    write_i32(out, kind);
-    out.push(u8::from(done));
-    write_i32(out, err);
-}
-
 /// Appends the result of a failed operation in a multi or multiRead.
 pub fn multi_error(out: &mut Vec<u8>, err: Code) {
     multi_header(out, -1, false, err.0);
     write_i32(out, err.0);
-}
-
-/// Ends the results of a multi.
-pub fn multi_end(out: &mut Vec<u8>) {
-    multi_header(out, -1, true, -1);
 }
 
 /// Appends the response to a failed multi: the header's code is 0 and every result is an error (T01, T02).

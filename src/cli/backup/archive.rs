@@ -6,20 +6,20 @@
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches.
 
+use crate::batch_reader::{ReadBatchError, read_batch};
 use crate::error::CliError;
 use falconer_core::log::snapshot::{self, SnapshotFileError, SnapshotPointer};
 use falconer_core::tree::snapshot::SnapshotLoader;
 use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::ReadOnlyDisk;
-use falconer_wire::batch::{Batch, BatchError, BatchHeader, HEADER_BYTES, LogPosition};
-use falconer_wire::raw_batch::RawBatch;
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
 use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
 use std::fs::File;
-use std::io::{self, BufReader, ErrorKind, Read};
+use std::io::{self, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::moment::PointInTime;
@@ -288,30 +288,6 @@ impl ChangesFile {
             Err(ReadBatchError::Batch(bad)) => Err(damaged(&self.path, &format!("corrupt at byte {}: {bad}", self.offset))),
         }
     }
-}
-
-/// Failure to read a batch.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadBatchError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error(transparent)]
-    Batch(#[from] BatchError),
-}
-
-/// Reads and verifies the next batch. Returns `None` at the end of the input.
-pub fn read_batch(source: &mut impl Read) -> Result<Option<Batch>, ReadBatchError> {
-    let mut header = [0; HEADER_BYTES];
-    if source.read(&mut header[..1])? == 0 {
-        return Ok(None);
-    }
-    source.read_exact(&mut header[1..])?;
-    let bytes = BatchHeader::decode(&header)?.bytes as usize;
-    let mut raw = RawBatch::with_room(bytes);
-    let (head, rest) = raw.bytes_mut().split_at_mut_checked(HEADER_BYTES).ok_or(BatchError::Shape)?;
-    head.copy_from_slice(&header);
-    source.read_exact(rest)?;
-    Ok(Some(raw.check()?))
 }
 
 /// Summary of a base whose checksums, records and tree digest were verified.

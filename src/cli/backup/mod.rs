@@ -21,7 +21,6 @@ mod take;
 mod token;
 mod verify;
 
-pub use archive::read_batch;
 pub use history::{Diff, HistoryCommand};
 pub use inspect::Inspect;
 pub use restore::Restore;

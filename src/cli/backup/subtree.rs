@@ -4,10 +4,10 @@
 //! Ephemeral nodes and `/zookeeper` are never changed.
 
 use crate::changes::{ChangeCounts, ChangePlan, RejectedChange};
-use crate::commands::create::create_parents;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::CommandOutput;
+use crate::parents::create_parents;
 use crate::path::{below, child, join};
 use crate::status::confirm_on;
 use crate::transfer::{SubtreeEntry, SubtreeReader};

@@ -3,8 +3,9 @@
 //! A snapshot gets its final name only after it has been fsynced and verified.
 
 use super::admin_port::HttpArguments;
-use super::archive::{BackupArchive, ChangesFile, base_name, changes_name, check_base, read_batch};
+use super::archive::{BackupArchive, ChangesFile, base_name, changes_name, check_base};
 use super::http_client::HttpClient;
+use crate::batch_reader::read_batch;
 use crate::client::OutputFormat;
 use crate::error::CliError;
 use crate::output::CommandOutput;

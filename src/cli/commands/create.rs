@@ -3,6 +3,7 @@
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::input::DataInput;
+use crate::parents::create_parents;
 use crate::path;
 use clap::Args;
 use falconer_wire::acl_text as acl;
@@ -94,17 +95,4 @@ pub fn create(
     let answer = to.call(&request, path)?;
     let created = answer.reply().path()?;
     Ok(to.shown_path(&created).into())
-}
-
-/// Creates the missing ancestors of a node, with no data and the open ACL. The path includes the chroot.
-pub fn create_parents(to: &mut ClientConnection, full_path: &str) -> Result<(), CliError> {
-    for (at, _) in full_path.match_indices('/').skip(1) {
-        let parent = &full_path[..at];
-        let create = request::CreateRequest { path: parent.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
-        match to.call(&Request::Create(create), parent) {
-            Err(error) if !error.is(Code::NODE_EXISTS) => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
 }

@@ -1,9 +1,9 @@
 //! `setquota`, `listquota` and `delquota`. A quota consists of two nodes under `/zookeeper/quota`, which the client creates and the server
 //! reads.
 
-use super::create::create_parents;
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
+use crate::parents::create_parents;
 use crate::path;
 use clap::Args;
 use falconer_core::tree::QuotaValues;

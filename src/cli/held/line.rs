@@ -2,9 +2,9 @@
 //! number wins. Node names follow Curator's, but any name that ends in a sequence number takes part.
 
 use super::retry_on_disconnect;
-use crate::commands::create::create_parents;
 use crate::connection::{ClientConnection, SessionEvent};
 use crate::error::CliError;
+use crate::parents::create_parents;
 use crate::path;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

@@ -2,9 +2,10 @@
 
 use super::line::changed;
 use super::{ChildProgram, HoldCommand, retry_on_disconnect};
-use crate::commands::create::{create, create_parents};
+use crate::commands::create::create;
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
+use crate::parents::create_parents;
 use crate::path;
 use clap::Args;
 use falconer_wire::code::Code;

@@ -3,10 +3,10 @@
 
 use super::line::{changed, children};
 use super::{ChildProgram, HoldCommand, retry_on_disconnect};
-use crate::commands::create::create_parents;
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, NodeJson};
+use crate::parents::create_parents;
 use crate::path;
 use clap::{Args, Subcommand};
 use falconer_wire::code::Code;

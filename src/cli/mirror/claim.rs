@@ -7,10 +7,10 @@
 //! ```
 
 use super::side::MirrorRateLimiter;
-use crate::commands::create::create_parents;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::held::own_name;
+use crate::parents::create_parents;
 use crate::path::{below, child};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

@@ -7,8 +7,8 @@ use super::judge::{ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side
 use super::report::{MirrorReport, MirrorState};
 use super::side::{MirrorEndpoint, MirrorRateLimiter};
 use crate::changes::{ChangePlan, RejectedChange};
-use crate::commands::create::create_parents;
 use crate::error::CliError;
+use crate::parents::create_parents;
 use crate::path::{ROOT, below, child, join};
 use crate::transfer::{READ_AT_ONCE, SubtreeEntry};
 use crate::walk::SYSTEM;

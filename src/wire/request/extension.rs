@@ -3,9 +3,9 @@
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
 //! (2001) and tree replacement (2002) are specific to Falconer. Other Keeper opcodes are rejected like any unknown opcode.
 
+use super::CreateRequest;
 use crate::jute::{JuteReader, Malformed, write_bool, write_i32, write_string};
 use crate::record::Stat;
-use crate::request::CreateRequest;
 use std::borrow::Cow;
 
 /// Extension opcodes. They are far from ZooKeeper's range, so no stock client sends one.
