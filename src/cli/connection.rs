@@ -355,7 +355,7 @@ impl ClientConnection {
         }
     }
 
-    /// Delivers these signals as [`Event::Signal`] instead of running their default action.
+    /// Delivers these signals as [`SessionEvent::Signal`] instead of running their default action.
     pub fn take_signals(&self, signals: &[i32]) -> Result<(), CliError> {
         let mut signals = Signals::new(signals)?;
         let sender = self.sender.clone();

@@ -41,7 +41,7 @@ pub fn run(recover: &Recover) -> Exit {
     let (text, exit) = match describe_loss(&disk) {
         Ok(Ok(sound)) if recover.from_this_server.is_some() => {
             let new = recover.from_this_server.as_ref().expect("checked by the match guard");
-            match survivor::start_over(&disk, &sound, new) {
+            match survivor::start_over(&disk, &recover.data_dir, &sound, new) {
                 Ok(text) => (text, Exit::Clean),
                 Err(error) => {
                     tell_line!("{error}");

@@ -39,7 +39,7 @@ pub struct SubtreeEntry {
     pub aversion: i32,
 }
 
-/// JSON form of an [`SubtreeEntry`].
+/// JSON form of a [`SubtreeEntry`].
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct EntryJson {

@@ -109,7 +109,7 @@ pub enum PipelineMessage {
     Evicted,
     /// The server is shutting down.
     Stop,
-    /// A core has sent its clients all outstanding responses after [`Order::Leave`].
+    /// A core has sent its clients all outstanding responses after `CoreControl::Leave`.
     Answered,
     /// A core has switched to its view of the new tree.
     Swapped,

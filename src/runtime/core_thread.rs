@@ -1,6 +1,6 @@
 //! One core's thread: a glommio executor, used only to name and pin it, or a plain thread where io_uring is unavailable.
 //!
-//! The thread builds the state machines and then runs the event loop. The pipeline core first loads the `State`; the other cores wait for
+//! The thread builds the state machines and then runs the event loop. The pipeline core first loads the tree; the other cores wait for
 //! their view of it. A panic on any core aborts the process.
 
 use crate::config::Config;
@@ -101,7 +101,7 @@ fn run(seed: CoreThreadArgs) {
     let _abort = AbortOnPanic;
     let (milestones, progress, server) = (seed.milestones.clone(), seed.progress.clone(), seed.links.server.clone());
     match build(seed) {
-        // The core that failed to load the `State` reports the error.
+        // The core that failed to load the tree reports the error.
         Ok(None) => {}
         Ok(Some(core)) => {
             progress.has_loaded(server.now().ms);

@@ -2,8 +2,8 @@
 //! no decisions about data or protocol.
 //!
 //! ```text
-//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields (TLS) <──> Replica
-//!                                                              └── pipeline, on one core: Node, Journal, log writes
+//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields (TLS) <──> Shard
+//!                                                              └── pipeline, on one core: Sequencer, Journal, log writes
 //! between cores: mesh (requests up, responses down) and commit_ring (committed batches, to every core)
 //! to other servers: links (threads that connect, accept and authenticate) ──> peers, on the pipeline core
 //! to ZooKeeper learners: learners, one more reader of the commit ring

@@ -3,8 +3,8 @@
 //! An authenticated [`PeerLink`] is handed to the pipeline's core, which does all further I/O. Host names are resolved on every attempt.
 //!
 //! ```text
-//! listen ── accept ── Handshake, one short-lived thread each ──┐
-//! dial, one per peer ── resolve, connect, Handshake ───────────┴──> established(Link)
+//! listen ── accept ── handshake, one short-lived thread each ──┐
+//! dial, one per peer ── resolve, connect, handshake ───────────┴──> established(PeerLink)
 //!   ^── the link is lost, after 10 to 250 ms ──┘
 //! ```
 //! Without a peer secret or certificates, only loopback addresses are dialled or accepted, regardless of the configuration.
@@ -99,7 +99,7 @@ pub enum PeerConnectorError {
     Thread(io::Error),
 }
 
-/// The changing part of this server's Hello, shared with the handshake threads.
+/// The changing part of this server's [`PeerHello`], shared with the handshake threads.
 pub struct SharedClusterState(Mutex<DurableClusterState>);
 
 /// This server's current durable state.

@@ -69,7 +69,7 @@ pub struct WriteTarget {
     pub dsync: bool,
 }
 
-/// A buffer of received bytes. It must be returned with [`Ring::give_back`], not dropped.
+/// A buffer of received bytes. It must be returned with [`IoRing::give_back`], not dropped.
 #[derive(Debug)]
 pub struct ReceivedBuffer {
     buffer: u16,
@@ -158,7 +158,7 @@ impl IoRing {
         })
     }
 
-    /// Returns the descriptor that other rings of the same backend pass to [`Ring::wake`].
+    /// Returns the descriptor that other rings of the same backend pass to [`IoRing::wake`].
     pub fn fd(&self) -> RawFd {
         on!(self, host => host.fd())
     }
@@ -175,7 +175,7 @@ impl IoRing {
         on!(self, host => host.cancel_accept(listener));
     }
 
-    /// Receives until [`IoEvent::ReceiveEnded`] or a [`IoEvent::Received`] without `more`.
+    /// Receives until [`IoEvent::ReceiveEnded`] or an [`IoEvent::Received`] without `more`.
     pub fn receive(&mut self, socket: RawFd, token: SocketToken) {
         on!(self, host => host.receive(socket, token));
     }
@@ -201,7 +201,7 @@ impl IoRing {
         on!(self, host => host.link_receive(socket, token, room));
     }
 
-    /// Writes `frame` to the log; `op` comes back in [`Ring::next_written`]. At most [`WRITES_MAX`] in flight.
+    /// Writes `frame` to the log; `op` comes back in [`IoRing::next_written`]. At most [`WRITES_MAX`] in flight.
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         on!(self, host => host.write(op, target, frame));
     }

@@ -57,6 +57,7 @@ impl Code {
             Code::SESSION_EXPIRED => "SessionExpired",
             Code::INVALID_ACL => "InvalidACL",
             Code::AUTH_FAILED => "AuthFailed",
+            Code::NOT_READ_ONLY => "NotReadOnly",
             Code::EPHEMERAL_ON_LOCAL_SESSION => "EphemeralOnLocalSession",
             Code::NO_WATCHER => "NoWatcher",
             Code::RECONFIG_DISABLED => "ReconfigDisabled",
@@ -94,5 +95,6 @@ mod tests {
             .filter_map(|line| line.trim().strip_prefix("pub const ")?.split_once("Code(")?.1.strip_suffix(");")?.parse().ok())
             .collect();
         assert_eq!((ours.len(), ours.iter().find(|code| !theirs.contains(code))), (23, None));
+        assert_eq!(ours.iter().find(|code| super::Code(**code).name() == "unknown error"), None, "every code has a name");
     }
 }

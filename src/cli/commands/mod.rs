@@ -1,4 +1,4 @@
-//! Client commands that run against a server. Each is a struct of arguments that implements [`Run`]; its doc comments are its help text.
+//! Client commands that run against a server. Each is a struct of arguments that implements [`RunCommand`]; its doc comments are its help text.
 //! The `commands!` list registers them in help order.
 
 mod acl;

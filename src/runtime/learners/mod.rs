@@ -105,7 +105,7 @@ pub struct ZkLearnerThreadArgs {
     pub milestones: mpsc::Sender<LifecycleEvent>,
 }
 
-/// I/O driver of the `Learners` state machine.
+/// I/O driver of the [`ZkLearners`] state machine.
 struct ZkLearnerDriver {
     ends: ShardChannels,
     machine: ZkLearners,
@@ -127,7 +127,7 @@ pub fn spawn(seed: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
         let ZkLearnerThreadArgs { ends, doors, first_view, boot, config, progress, milestones } = seed;
-        // The core that failed to load the `State` reports the error.
+        // The core that failed to load the tree reports the error.
         let Ok(view) = first_view.recv() else { return };
         progress.has_loaded(ends.server.now().ms);
         // The main thread receives this unless another core has already failed.
