@@ -130,7 +130,9 @@ mod tests {
         actions.start_due(Duration::from_secs(1));
         assert_eq!((actions.waiting.len(), actions.started.len()), (1, 1));
         actions.start_due(Duration::from_secs(2));
-        std::thread::sleep(Duration::from_millis(300));
+        for (_, child) in &mut actions.started {
+            child.as_mut().unwrap().wait().unwrap();
+        }
         let done = actions.finish();
         assert_eq!(done.iter().map(|done| done.exit).collect::<Vec<_>>(), [Some(0), Some(3)]);
     }

@@ -161,16 +161,23 @@ impl MonitorSample {
 mod tests {
     use super::*;
 
+    /// Keeps the calling thread busy until it has used this much CPU time, however long that takes.
+    fn use_cpu(ms: u64) {
+        let run_ns = || thread_run_wait_ns().unwrap().0;
+        let until_ns = run_ns() + ms * 1_000_000;
+        while run_ns() < until_ns {
+            std::hint::spin_loop();
+        }
+    }
+
     #[test]
     fn own_cpu_time_and_memory_are_seen() {
         let watched = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
         let before = watched.look().unwrap();
-        let start = std::time::Instant::now();
-        let ballast = vec![1u8; 64 << 20];
-        while start.elapsed().as_millis() < 60 {
-            std::hint::black_box(&ballast);
-        }
+        let ballast = std::hint::black_box(vec![1u8; 64 << 20]);
+        use_cpu(20);
         let after = watched.look().unwrap();
+        drop(ballast);
         assert!(after.own_cpu_ns_since(&before) > 5_000_000);
         assert!(after.server_rss_bytes().unwrap() > before.server_rss_bytes().unwrap() + (48 << 20));
     }
@@ -185,13 +192,7 @@ mod tests {
     #[test]
     fn the_time_of_a_thread_that_has_ended_counts() {
         let before = ProcessSample::of(std::process::id()).unwrap();
-        let spin = || {
-            let start = std::time::Instant::now();
-            while start.elapsed().as_millis() < 400 {
-                std::hint::spin_loop();
-            }
-        };
-        std::thread::spawn(spin).join().unwrap();
+        std::thread::spawn(|| use_cpu(200)).join().unwrap();
         let used_ns = ProcessSample::of(std::process::id()).unwrap().cpu_ns_since(&before);
         assert!(used_ns > 50_000_000, "{used_ns} ns");
     }

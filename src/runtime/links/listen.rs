@@ -207,3 +207,23 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    #[test]
+    fn a_new_handshake_evicts_the_oldest_instead_of_waiting() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let stream = TcpStream::connect(address).unwrap();
+        let handshake = || PendingHandshake { address: address.ip(), stream: Arc::new(stream.try_clone().unwrap()) };
+        let (pending, oldest) = (PendingHandshakes::default(), handshake());
+        assert!(pending.enter(oldest.clone()).is_none());
+        for _ in 1..PEER_HANDSHAKES_PER_ADDRESS_MAX {
+            assert!(pending.enter(handshake()).is_none());
+        }
+        assert!(Arc::ptr_eq(&pending.enter(handshake()).unwrap().stream, &oldest.stream));
+    }
+}

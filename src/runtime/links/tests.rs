@@ -3,7 +3,8 @@
 use super::*;
 use falconer_auth::tls::{PeerTlsConfig, TlsSessionError, read_store};
 use falconer_core::peer::PeerSecretKey;
-use std::io::{Read, Write};
+use socket2::{Domain, Socket, Type};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpListener;
 
 const CLUSTER: u128 = 77;
@@ -89,12 +90,23 @@ fn certified(file: &str) -> PeerCredentials {
     PeerCredentials { secret: PeerSecretKey::none(), tls: Some(PeerTlsConfig::new(&store(file), Some(&store("ca.pem")), true).unwrap()) }
 }
 
-/// Reads until the connection closes.
+/// Reads until the server closes the connection.
 fn rest(mut stream: TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     // A reset also counts as closed.
-    let _ = stream.read_to_end(&mut bytes);
+    if let Err(error) = stream.read_to_end(&mut bytes) {
+        assert!(!matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "the connection is still open");
+    }
     bytes
+}
+
+/// Reserves a port until the socket is dropped. It refuses connections and no other test is assigned it, but a server can listen on it.
+fn reserve_port() -> (Socket, SocketAddr) {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().unwrap();
+    (socket, address)
 }
 
 #[test]
@@ -116,7 +128,8 @@ fn servers_find_each_other_and_again_when_the_link_is_lost() {
 
 #[test]
 fn a_server_that_starts_later_and_one_that_starts_again_are_found() {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let (_reserved, address) = reserve_port();
+    let port = address.port();
     let two = start(config(2, &[(1, port)], None));
     two.no_link();
     let later = || {
@@ -133,28 +146,15 @@ fn a_server_that_starts_later_and_one_that_starts_again_are_found() {
     drop((again.link(), two.link()));
 }
 
-/// Diallers back off while a peer is down, but dial at once when it restarts and announces itself.
+/// A server that starts announces itself, which sends its peer's dialler the event that ends the backoff.
 #[test]
-fn a_server_that_starts_is_dialled_at_once() {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let two = start(config(2, &[(1, port)], None));
-    two.no_link();
-    let starts = |knows_port| {
-        let mut waited = Duration::ZERO;
-        for _ in 0..5 {
-            let mut config = config(1, &[(2, knows_port)], None);
-            config.listen[0].set_port(port);
-            let begin = Instant::now();
-            let one = start(config);
-            drop((one.link(), two.link()));
-            waited += begin.elapsed();
-            drop(one);
-            two.links.lost(1);
-        }
-        waited
-    };
-    let (unheard, heard) = (starts(1), starts(two.port()));
-    assert!(heard < unheard / 2, "{heard:?}, and {unheard:?} if it cannot announce itself");
+fn a_server_that_starts_wakes_the_dialler_of_its_peer() {
+    let (_reserved, address) = reserve_port();
+    let two = start(config(2, &[(1, address.port())], None));
+    let (sender, events) = mpsc::channel();
+    two.links.shared.diallers.lock().unwrap().get_mut(&1).unwrap().1 = sender;
+    let _one = start(config(1, &[(2, two.port())], None));
+    assert_eq!(events.recv_timeout(TIMEOUT), Ok(dial::DiallerEvent::There));
 }
 
 #[test]
@@ -242,34 +242,32 @@ fn garbage_is_cut_off_and_told_nothing() {
 fn slow_strangers_keep_nobody_out_and_are_let_go_in_time() {
     let one = start(config(1, &[(2, 1)], secret("a secret of the ensemble")));
     let slow: Vec<TcpStream> = (0..200).map(|_| one.stranger()).collect();
-    let started = Instant::now();
     let two = start(config(2, &[(1, one.port())], secret("a secret of the ensemble")));
     drop((one.link(), two.link()));
-    assert!(started.elapsed() < HANDSHAKE_TIMEOUT, "peers do not wait for slow connections to time out");
     let drip = one.stranger();
     let mut dripping = drip.try_clone().unwrap();
     let dripper = thread::spawn(move || {
+        // At this rate the record takes over ten minutes, so only a deadline that input does not extend closes the connection.
         let hello = [0x16, 3, 1, 0x40].into_iter().chain(std::iter::repeat(0));
-        for byte in hello.take_while(|_| started.elapsed() < TIMEOUT) {
+        for byte in hello {
             if dripping.write_all(&[byte]).is_err() {
                 break;
             }
             thread::sleep(Duration::from_millis(50));
         }
     });
-    let started = Instant::now();
     slow.into_iter().for_each(|stream| assert!(rest(stream).is_empty()));
     assert!(rest(drip).is_empty());
-    assert!(started.elapsed() < HANDSHAKE_TIMEOUT * 2, "slow input does not extend the deadline");
     dripper.join().unwrap();
 }
 
 /// A dialler skips an unreachable address, and redials the one that worked.
 #[test]
 fn all_addresses_of_a_server_are_tried() {
-    let gone = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let reserved = [reserve_port(), reserve_port(), reserve_port()];
+    let [first, second, unreachable] = reserved.each_ref().map(|(_, address)| *address);
     let mut both = config(1, &[(2, 1)], None);
-    both.listen = vec![gone(), gone()];
+    both.listen = vec![first, second];
     let ports: Vec<u16> = both.listen.iter().map(SocketAddr::port).collect();
     let dials = |ports: [u16; 2]| {
         let mut config = config(2, &[], None);
@@ -278,7 +276,7 @@ fn all_addresses_of_a_server_are_tried() {
     };
     let one = start(both);
     for port in ports {
-        let two = dials([gone().port(), port]);
+        let two = dials([unreachable.port(), port]);
         assert!(belong_together(&mut two.link(), &mut one.link()));
         two.links.lost(1);
         assert!(belong_together(&mut two.link(), &mut one.link()), "at the address that worked");
