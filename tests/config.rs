@@ -381,7 +381,7 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
         ("clientPort=1\nssl.crl=true", "zoo.cfg:3: ssl.crl: revocation lists are not fetched"),
         (
             &format!("client.portUnification=true\n{trust}\nssl.keyStore.location=/none"),
-            "zoo.cfg:2: client.tls_on_port: /none: cannot be read",
+            "zoo.cfg:2: client.tls_on_port: cannot read /none",
         ),
         (
             &format!("secureClientPort=1\n{trust}\nssl.keyStore.location=tests/tls/ca.pem"),
