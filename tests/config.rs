@@ -379,10 +379,7 @@ fn protection_is_had_as_it_was_asked_for_or_not_at_all() {
         ("admin.forceHttps=true", "zoo.cfg:2: admin.https_only needs tls.certificate (ssl.keyStore.location)"),
         ("admin.needClientAuth=true", "zoo.cfg:2: admin.need_certificate needs admin.https_only (admin.forceHttps)"),
         ("clientPort=1\nssl.crl=true", "zoo.cfg:3: ssl.crl: revocation lists are not fetched"),
-        (
-            &format!("client.portUnification=true\n{trust}\nssl.keyStore.location=/none"),
-            "zoo.cfg:2: client.tls_on_port: cannot read /none",
-        ),
+        (&format!("client.portUnification=true\n{trust}\nssl.keyStore.location=/none"), "zoo.cfg:2: client.tls_on_port: cannot read /none"),
         (
             &format!("secureClientPort=1\n{trust}\nssl.keyStore.location=tests/tls/ca.pem"),
             "zoo.cfg:2: client.tls_port: tests/tls/ca.pem contains no supported private key",

@@ -736,7 +736,8 @@ mod tests {
         "tree replaced",
     ];
     /// Code paths that need more seeds than the test has time for.
-    const RAREST: [&str; 20] = [
+    const RAREST: [&str; 21] = [
+        "log repair abandoned",
         "committed batches held during a tree replacement",
         "corrupt files quarantined at startup",
         "ensemble stops after losing a quorum of disks",

@@ -390,7 +390,7 @@ impl Sequencer {
     /// Proposes the admission of servers with a new disk once they have caught up.
     pub(super) fn admit_servers(&mut self, wall_ms: i64) {
         while let Some((server, incarnation)) = self.zab.next_admission() {
-            tracing::info!(peer = server, "admitting server with a new disk as a voter: it has caught up");
+            tracing::info!(peer = server, "admitting the new disk of a server that has caught up");
             let zxid = self.next_zxid();
             let op = Op::Admit { server, incarnation: incarnation.to_le_bytes() };
             self.propose(zxid, wall_ms, 0, &Origin::default(), op);
