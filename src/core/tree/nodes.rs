@@ -141,6 +141,7 @@ impl<'a> NodeBlock<'a> {
         &self.rest()[self.name_range()]
     }
 
+    #[inline]
     pub(super) fn name(self) -> &'a str {
         text::of(self.name_bytes()).expect("names are UTF-8")
     }

@@ -119,6 +119,7 @@ impl NodeRecord<'_> {
     }
 }
 
+#[inline]
 fn encode_node(out: &mut Vec<u8>, slot: u32, node: &NodeRef<'_>) {
     let (fields, extra) = (node.node().fields(), node.extra().unwrap_or_default());
     let record = NodeRecord {

@@ -202,6 +202,7 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the data, or `None` for null data, which clients distinguish from empty data.
+    #[inline]
     pub fn data(&self) -> Option<&'a [u8]> {
         self.node.data()
     }
@@ -280,6 +281,7 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the zxid of the last child creation or deletion, or else that of the node's creation.
+    #[inline]
     pub fn pzxid(&self) -> Zxid {
         self.extra().map_or_else(|| self.czxid(), |e| e.pzxid)
     }
