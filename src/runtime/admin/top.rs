@@ -111,7 +111,7 @@ fn heaviest(shares: impl Iterator<Item = TopEntry>, most: usize) -> Vec<TopEntry
     all.into_iter().filter_map(|(share, is_heavy)| is_heavy.then_some(share)).collect()
 }
 
-/// A request's latency by [`falconer_core::timing::Stage`], in microseconds. A read's `queue` time is spent waiting for earlier writes.
+/// A request's latency by [`falconer_core::timing::WriteStage`], in microseconds. A read's `queue` time is spent waiting for earlier writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StageLatencies {
