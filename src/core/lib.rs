@@ -11,6 +11,7 @@
 //! Modules do not import each other in cycles; `tests/tidy.rs` checks that.
 
 pub mod acl;
+mod compat;
 pub mod conn_id;
 pub mod cost;
 mod extension;

@@ -319,7 +319,10 @@ impl SimProcess {
             shard.replica.tick();
         }
         self.act(k);
-        !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.tiding().is_some() || self.shards[k].long_read.is_some()
+        !self.requests[k].is_empty()
+            || !self.notices.is_empty()
+            || self.pipeline.next_shard_message().is_some()
+            || self.shards[k].long_read.is_some()
     }
 
     fn obey(&mut self, k: usize, order: CoreControl) {
@@ -422,8 +425,8 @@ impl SimProcess {
                 self.outs.push(ProcessEffect::Published(batch.clone()));
             }
         }
-        while let Some(tiding) = self.pipeline.tiding() {
-            match tiding {
+        while let Some(message) = self.pipeline.next_shard_message() {
+            match message {
                 ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)].answers.push_back(*message),
                 ShardMessage::Batch(committed) => {
                     let slowest = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
@@ -433,7 +436,7 @@ impl SimProcess {
                     self.published.push(committed.clone());
                 }
             }
-            self.pipeline.told();
+            self.pipeline.pop_shard_message();
         }
     }
 }

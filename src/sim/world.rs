@@ -541,7 +541,7 @@ impl World {
             let digests = &mut world.digests;
             process.pipeline_turn(now, |state| agree(digests, state));
             world.check_waits(server, process.pipeline.node());
-            let waits = process.pipeline.tiding().is_some() || process.links.has_news();
+            let waits = process.pipeline.next_shard_message().is_some() || process.links.has_news();
             let most_ms = if waits { 1 } else { 50 };
             let next_ms = process.pipeline.deadline_ms(now, most_ms).clamp(now.ms + 1, now.ms + most_ms);
             world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);

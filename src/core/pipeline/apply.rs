@@ -84,7 +84,7 @@ impl Pipeline {
         let applied = self
             .shard_messages
             .iter()
-            .filter_map(|tiding| if let ShardMessage::Batch(committed) = tiding { committed.batch() } else { None });
+            .filter_map(|message| if let ShardMessage::Batch(committed) = message { committed.batch() } else { None });
         applied.chain(&self.unapplied)
     }
 

@@ -27,7 +27,7 @@ impl Pipeline {
     pub(super) fn begin_install(&mut self, pointer: SnapshotPointer) {
         assert!(self.installing.is_none(), "the sequencer fetches one snapshot at a time");
         // The snapshot already includes these batches.
-        self.shard_messages.retain(|tiding| !matches!(tiding, ShardMessage::Batch(_)));
+        self.shard_messages.retain(|message| !matches!(message, ShardMessage::Batch(_)));
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("peer snapshot preempts a tree replacement");
             self.unapplied.clear();

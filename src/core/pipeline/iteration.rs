@@ -139,12 +139,13 @@ impl Pipeline {
         self.effects.pop_front()
     }
 
-    /// Returns the next message for the shards. Call [`Pipeline::told`] after delivering it; until then it blocks all later messages.
-    pub fn tiding(&self) -> Option<&ShardMessage> {
+    /// Returns the next message for the shards. Call [`Pipeline::pop_shard_message`] after delivering it; until then it blocks all later messages.
+    pub fn next_shard_message(&self) -> Option<&ShardMessage> {
         self.shard_messages.front()
     }
 
-    pub fn told(&mut self) {
+    /// Removes the message that [`Pipeline::next_shard_message`] returned.
+    pub fn pop_shard_message(&mut self) {
         self.shard_messages.pop_front();
     }
 

@@ -400,8 +400,8 @@ impl SoloServer {
                 _ => unreachable!("a standalone server has no peers, and this disk never fails"),
             }
         }
-        while let Some(tiding) = self.pipeline.tiding() {
-            match tiding {
+        while let Some(message) = self.pipeline.next_shard_message() {
+            match message {
                 ShardMessage::Answer { shard, message } => match &mut self.learners {
                     Some(learners) if usize::from(*shard) + 1 == self.shards.len() => learners.down(*message),
                     _ => self.shards[usize::from(*shard)].down(*message),
@@ -411,7 +411,7 @@ impl SoloServer {
                     self.batches.iter_mut().for_each(|batches| batches.extend(committed.batch().cloned()));
                 }
             }
-            self.pipeline.told();
+            self.pipeline.pop_shard_message();
         }
     }
 }

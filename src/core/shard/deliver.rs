@@ -1,6 +1,6 @@
 //! Watch event delivery. Each event is encoded once and sent only to watchers that may read the node.
 //!
-//! Events that exceed a loop iteration's budget go to the event backlog (`watch::arrears`), and a connection receives its backlog before
+//! Events that exceed a loop iteration's budget go to the event backlog (`watch::backlog`), and a connection receives its backlog before
 //! any later output. An event that a connection may not see is dropped, and still consumes its one-shot watch (T10).
 
 use super::conn::{ClientConn, ConnPhase};

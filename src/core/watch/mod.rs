@@ -8,13 +8,13 @@
 //!
 //! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller then drops the event.
 
-mod arrears;
+mod backlog;
 #[cfg(test)]
 mod model;
 mod recursive;
 
-use arrears::EventBacklog;
-pub use arrears::PendingWatchEvent;
+use backlog::EventBacklog;
+pub use backlog::PendingWatchEvent;
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;

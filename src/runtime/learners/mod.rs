@@ -149,7 +149,7 @@ impl ZkLearnerDriver {
         config: &Config,
     ) -> Result<ZkLearnerDriver, StartError> {
         let tick_time_ms = u64::from(config.session.tick_time_ms);
-        let brain = ZkLearnersConfig {
+        let machine_config = ZkLearnersConfig {
             server: config.server.id,
             shard: ends.core as u16,
             boot,
@@ -165,10 +165,10 @@ impl ZkLearnerDriver {
         election::listen(doors.clone(), ends.server.clone(), config.server.id)?;
         tracing::info!(address = %doors.quorum.address(), election_address = %doors.election.address(), "listening for ZooKeeper learners");
         let tick_ms = tick_ms(config);
-        let brain = ZkLearners::new(brain, view);
+        let machine = ZkLearners::new(machine_config, view);
         Ok(ZkLearnerDriver {
             ends,
-            machine: brain,
+            machine,
             senders: BTreeMap::new(),
             mailbox,
             events: news,
@@ -198,11 +198,11 @@ impl ZkLearnerDriver {
         self.drain_mailbox();
         // Read the leader before the ring: everything committed before a leader change is published before the change is visible.
         let leader = self.ends.server.leader();
-        let ZkLearnerDriver { ends, machine: brain, .. } = self;
+        let ZkLearnerDriver { ends, machine, .. } = self;
         let published = ends.commits.published();
-        ends.downs.drain(|message| brain.down(message));
-        ends.commits.drain(published, |committed| brain.apply(committed));
-        brain.lead(leader.filter(|leader| leader.server == self.server_id).map(|leader| leader.epoch));
+        ends.downs.drain(|message| machine.down(message));
+        ends.commits.drain(published, |committed| machine.apply(committed));
+        machine.lead(leader.filter(|leader| leader.server == self.server_id).map(|leader| leader.epoch));
         self.drain_events();
         if now.ms >= self.next_tick_ms {
             self.next_tick_ms = now.ms + self.tick_ms;

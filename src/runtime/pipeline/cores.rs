@@ -36,8 +36,8 @@ impl ResponseLane {
 impl PipelineDriver {
     /// Moves pending batches and responses into the cores' rings until one is full.
     pub(super) fn publish_to_cores(&mut self, ring: &mut IoRing) {
-        while let Some(tiding) = self.pipeline.tiding().cloned() {
-            let taken = match tiding {
+        while let Some(message) = self.pipeline.next_shard_message().cloned() {
+            let taken = match message {
                 ShardMessage::Answer { shard, message } => {
                     let lane = &mut self.lanes[usize::from(shard)];
                     lane.has_unpublished = true;
@@ -48,7 +48,7 @@ impl PipelineDriver {
             if !taken {
                 break;
             }
-            self.pipeline.told();
+            self.pipeline.pop_shard_message();
         }
         self.publish_responses(ring);
     }

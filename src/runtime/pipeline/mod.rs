@@ -302,7 +302,7 @@ impl PipelineDriver {
 
     /// Returns how long this core may sleep, in ms.
     pub fn idle_ms(&self, now: ClockReading) -> u64 {
-        if self.pipeline.tiding().is_some() || self.pipeline.node().has_more() {
+        if self.pipeline.next_shard_message().is_some() || self.pipeline.node().has_more() {
             return RETRY_MS;
         }
         let links_ms = self.peers.as_ref().map(|peers| peers.deadline_ms().max(now.ms + 1));

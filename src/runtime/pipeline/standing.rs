@@ -105,7 +105,7 @@ impl PipelineDriver {
             _ => None,
         };
         // Everything committed before the change must be in the rings first.
-        if leader != self.role_tracker.leader && self.pipeline.tiding().is_none() {
+        if leader != self.role_tracker.leader && self.pipeline.next_shard_message().is_none() {
             self.role_tracker.leader = leader;
             self.server.set_leader(leader);
         }
