@@ -27,6 +27,7 @@ pub struct ProcessError {
 pub struct ProcessSample {
     /// Run time of each live thread, in nanoseconds.
     threads: BTreeMap<u32, u64>,
+    names: BTreeMap<u32, String>,
     /// Run time of all threads, including exited ones, with tick resolution.
     process_cpu_ns: u64,
     pub rss_bytes: u64,
@@ -38,7 +39,7 @@ impl ProcessSample {
     /// Samples a process.
     pub fn of(pid: u32) -> Result<ProcessSample, ProcessError> {
         let error = |reason: String| ProcessError { pid, reason };
-        let mut threads = BTreeMap::new();
+        let (mut threads, mut names) = (BTreeMap::new(), BTreeMap::new());
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).map_err(|e| error(e.to_string()))?;
         for task in tasks.flatten() {
             // A thread may exit after the directory is listed.
@@ -47,21 +48,29 @@ impl ProcessSample {
                 continue;
             };
             threads.insert(tid, run_ns);
+            names.insert(tid, fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim_end().to_string());
         }
         if threads.is_empty() {
             return Err(error("no readable thread in /proc (does the kernel have schedstat?)".into()));
         }
         let process_cpu_ns = process_cpu_ns(pid).ok_or_else(|| error("no readable stat in /proc".into()))?;
         let rss_bytes = rss_bytes(pid).ok_or_else(|| error("no readable resident set in /proc".into()))?;
-        Ok(ProcessSample { threads, process_cpu_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
+        Ok(ProcessSample { threads, names, process_cpu_ns, rss_bytes, disk_bytes: disk_bytes(pid).unwrap_or(0) })
     }
 
     /// Returns the CPU time used since an earlier sample, in nanoseconds.
     pub fn cpu_ns_since(&self, earlier: &ProcessSample) -> u64 {
-        let before = |tid| earlier.threads.get(tid).copied().unwrap_or(0);
-        let exact = self.threads.iter().map(|(tid, run_ns)| run_ns.saturating_sub(before(tid))).sum();
+        let exact = self.thread_ns_since(earlier).map(|(_, run_ns)| run_ns).sum();
         let whole = self.process_cpu_ns.saturating_sub(earlier.process_cpu_ns);
         if whole > exact + ROUNDING_NS { whole } else { exact }
+    }
+
+    /// Returns the name of each live thread, and the CPU time that it has used since an earlier sample.
+    fn thread_ns_since<'a>(&'a self, earlier: &'a ProcessSample) -> impl Iterator<Item = (&'a str, u64)> {
+        self.threads.iter().map(|(tid, run_ns)| {
+            let before_ns = earlier.threads.get(tid).copied().unwrap_or(0);
+            (self.names.get(tid).map_or("", String::as_str), run_ns.saturating_sub(before_ns))
+        })
     }
 }
 
@@ -141,6 +150,14 @@ impl MonitorSample {
         (!self.servers.is_empty()).then(|| pairs.map(|(now, before)| now.cpu_ns_since(before)).sum())
     }
 
+    /// Returns the name and CPU time in nanoseconds of each server thread that has run since an earlier sample, busiest first.
+    pub fn server_thread_ns_since<'a>(&'a self, earlier: &'a MonitorSample) -> Vec<(&'a str, u64)> {
+        let all = self.servers.iter().zip(&earlier.servers).flat_map(|(now, before)| now.thread_ns_since(before));
+        let mut threads: Vec<_> = all.filter(|(_, run_ns)| *run_ns > 0).collect();
+        threads.sort_by_key(|(_, run_ns)| std::cmp::Reverse(*run_ns));
+        threads
+    }
+
     /// Returns the bytes that the servers wrote to disk since an earlier sample, or `None` if no server is monitored.
     pub fn server_disk_bytes_since(&self, earlier: &MonitorSample) -> Option<u64> {
         let pairs = self.servers.iter().zip(&earlier.servers);
@@ -183,13 +200,21 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_came_and_went_do_not_count_backwards() {
-        let sample = |threads: &[(u32, u64)]| ProcessSample {
-            threads: threads.iter().copied().collect(),
-            process_cpu_ns: 0,
-            rss_bytes: 0,
-            disk_bytes: 0,
+    fn cpu_time_is_attributed_to_named_threads() {
+        let monitor = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
+        let before = monitor.sample().unwrap();
+        let work = move || {
+            use_cpu(20);
+            monitor.sample().unwrap()
         };
+        let after = std::thread::Builder::new().name("stage".into()).spawn(work).unwrap().join().unwrap();
+        let threads = after.server_thread_ns_since(&before);
+        assert!(threads.iter().any(|(name, run_ns)| *name == "stage" && *run_ns >= 20_000_000), "{threads:?}");
+    }
+
+    #[test]
+    fn threads_that_came_and_went_do_not_count_backwards() {
+        let sample = |threads: &[(u32, u64)]| ProcessSample { threads: threads.iter().copied().collect(), ..ProcessSample::default() };
         assert_eq!(sample(&[(1, 50), (3, 7)]).cpu_ns_since(&sample(&[(1, 20), (2, 1000)])), 37);
     }
 

@@ -32,6 +32,17 @@ impl CannedResponder {
     /// Responds to every complete frame at the start of `bytes` and returns the number of bytes consumed. `greeted` records whether the
     /// connection has completed its handshake.
     pub fn answer_all(&mut self, bytes: &[u8], greeted: &mut bool, out: &mut Vec<u8>) -> Result<usize, Malformed> {
+        self.answer_frames(bytes, greeted, out, |_, _| {})
+    }
+
+    /// Like [`CannedResponder::answer_all`]. Passes each write request to `on_write`, with the offset of its response in `out`.
+    pub(crate) fn answer_frames(
+        &mut self,
+        bytes: &[u8],
+        greeted: &mut bool,
+        out: &mut Vec<u8>,
+        mut on_write: impl FnMut(&[u8], usize),
+    ) -> Result<usize, Malformed> {
         let mut rest = bytes;
         while let Some((len, tail)) = rest.split_first_chunk::<4>() {
             let len = u32::from_be_bytes(*len) as usize;
@@ -39,9 +50,11 @@ impl CannedResponder {
                 return Err(Malformed);
             }
             let Some(frame) = tail.get(..len) else { break };
-            match std::mem::replace(greeted, true) {
-                true => self.answer(frame, out)?,
-                false => self.greet(frame, out)?,
+            let offset = out.len();
+            if !std::mem::replace(greeted, true) {
+                self.greet(frame, out)?;
+            } else if matches!(self.answer(frame, out)?, opcode::SET_DATA | opcode::CREATE | opcode::DELETE) {
+                on_write(&rest[..4 + len], offset);
             }
             rest = &tail[len..];
         }
@@ -56,7 +69,8 @@ impl CannedResponder {
         Ok(())
     }
 
-    fn answer(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
+    /// Appends the response and returns the request's opcode.
+    fn answer(&mut self, frame: &[u8], out: &mut Vec<u8>) -> Result<i32, Malformed> {
         let mut request = JuteReader::new(frame);
         let (id, op) = (request.i32()?, request.i32()?);
         let err = match op {
@@ -82,7 +96,7 @@ impl CannedResponder {
             _ => {}
         }
         response::end_frame(out, mark);
-        Ok(())
+        Ok(op)
     }
 }
 
@@ -126,6 +140,20 @@ mod tests {
             assert_eq!(Stat::decode(&mut reader).unwrap().data_length, 100);
             assert!(reader.rest().is_empty());
         }
+    }
+
+    #[test]
+    fn only_writes_are_passed_to_the_log() {
+        let (mut bytes, mut set) = (hello(), Vec::new());
+        Request::GetData { path: "/k1".into(), watch: false }.encode_frame(1, &mut bytes);
+        Request::SetData { path: "/k1".into(), data: Some(b"x"), version: -1 }.encode_frame(2, &mut set);
+        bytes.extend_from_slice(&set);
+        let (mut out, mut logged) = (Vec::new(), Vec::new());
+        let on_write = |frame: &[u8], offset| logged.push((frame.to_vec(), offset));
+        CannedResponder::new(100, 0).answer_frames(&bytes, &mut false, &mut out, on_write).unwrap();
+        let [(frame, offset)] = &logged[..] else { panic!("{logged:?}") };
+        assert_eq!(*frame, set);
+        assert_eq!(ReplyHeader::decode(&mut JuteReader::new(&out[offset + 4..])).unwrap().xid, 2);
     }
 
     #[test]

@@ -1,6 +1,9 @@
-//! The event loop of one canned server thread: accepts, receives and sends on one I/O ring. `answers` parses the frames.
+//! The event loop of one canned server thread: accepts, receives and sends on one I/O ring. `answers` parses the frames. With a log,
+//! the response to a write waits until the request is durable.
 
 use crate::answers::CannedResponder;
+use crate::log::GroupLog;
+use crate::outbox::Outbox;
 use falconer::runtime::Waker;
 use falconer::runtime::ring::{IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken};
 use slab::Slab;
@@ -20,9 +23,11 @@ struct CannedConn {
     /// A partially received frame.
     partial: Vec<u8>,
     /// Responses that wait to be sent. `spare` is the emptied buffer of the last send.
-    out: Vec<u8>,
+    out: Outbox,
     spare: Vec<u8>,
     sending: bool,
+    /// The connection is in `CannedLoop::waiting`.
+    waiting: bool,
     /// The client has disconnected. The slot is freed once no send is in flight.
     ended: bool,
 }
@@ -35,12 +40,20 @@ pub struct CannedLoop {
     accepted: u32,
     /// Connections that have new responses in this loop iteration.
     dirty: Vec<usize>,
+    log: Option<GroupLog>,
+    /// Connections whose responses wait for the log.
+    waiting: Vec<usize>,
 }
 
 impl CannedLoop {
     pub fn new(host: IoBackend, answers: CannedResponder) -> io::Result<CannedLoop> {
         let ring = IoRing::new(host, Arc::new(Waker::new()?), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
-        Ok(CannedLoop { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new() })
+        Ok(CannedLoop { ring, answers, conns: Slab::new(), accepted: 0, dirty: Vec::new(), log: None, waiting: Vec::new() })
+    }
+
+    /// Makes every write durable in `log` before its response is sent.
+    pub fn with_log(self, log: GroupLog) -> CannedLoop {
+        CannedLoop { log: Some(log), ..self }
     }
 
     /// Serves connections until the process exits.
@@ -53,10 +66,26 @@ impl CannedLoop {
             for event in events.drain(..) {
                 self.take(event, listener);
             }
+            self.advance_log()?;
             while let Some(slot) = self.dirty.pop() {
                 self.send(slot);
             }
         }
+    }
+
+    fn advance_log(&mut self) -> io::Result<()> {
+        let Some(log) = &mut self.log else { return Ok(()) };
+        let durable = log.durable();
+        log.advance(&mut self.ring)?;
+        if log.durable() > durable {
+            for slot in self.waiting.drain(..) {
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.waiting = false;
+                    self.dirty.push(slot);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn take(&mut self, event: IoEvent, listener: &TcpListener) {
@@ -93,9 +122,10 @@ impl CannedLoop {
             token,
             greeted: false,
             partial: Vec::new(),
-            out: Vec::new(),
+            out: Outbox::default(),
             spare: Vec::new(),
             sending: false,
+            waiting: false,
             ended: false,
         });
         self.receive(token);
@@ -120,7 +150,16 @@ impl CannedLoop {
                 conn.partial.extend_from_slice(fresh);
             }
             let bytes = if whole { fresh } else { &conn.partial };
-            match self.answers.answer_all(bytes, &mut conn.greeted, &mut conn.out) {
+            let mut hold = None;
+            let answered = self.answers.answer_frames(bytes, &mut conn.greeted, &mut conn.out.bytes, |frame, offset| {
+                if let Some(log) = &mut self.log {
+                    hold = Some((hold.map_or(offset, |(first, _)| first), log.append(frame)));
+                }
+            });
+            if let Some((offset, position)) = hold {
+                conn.out.hold(offset, position);
+            }
+            match answered {
                 Ok(taken) if whole => conn.partial.extend_from_slice(&fresh[taken..]),
                 Ok(taken) => drop(conn.partial.drain(..taken)),
                 // The shutdown ends the receive, which frees the connection.
@@ -136,12 +175,16 @@ impl CannedLoop {
 
     fn send(&mut self, slot: usize) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        if conn.sending || conn.out.is_empty() || conn.ended {
+        if conn.sending || conn.ended {
             return;
         }
-        conn.sending = true;
-        let buffer = std::mem::replace(&mut conn.out, std::mem::take(&mut conn.spare));
-        self.ring.send(conn.socket.as_raw_fd(), conn.token, buffer);
+        if let Some(buffer) = conn.out.take_ready(self.log.as_ref().map_or(0, GroupLog::durable), &mut conn.spare) {
+            conn.sending = true;
+            self.ring.send(conn.socket.as_raw_fd(), conn.token, buffer);
+        }
+        if conn.out.is_held() && !std::mem::replace(&mut conn.waiting, true) {
+            self.waiting.push(slot);
+        }
     }
 
     fn sent(&mut self, token: SocketToken, errno: i32, mut buffer: Vec<u8>) {

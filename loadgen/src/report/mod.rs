@@ -92,6 +92,15 @@ pub struct GeneratorStats {
     pub invalid: Vec<String>,
 }
 
+/// The CPU time of one server thread during the measured phase.
+#[derive(Clone, Serialize, Deserialize, Debug, Default)]
+pub struct ThreadCpu {
+    pub name: String,
+    pub cpu_us_per_op: f64,
+    /// As a percentage of one core.
+    pub cpu_percent: f64,
+}
+
 /// The range of results across repeated runs.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 pub struct RunSpread {
@@ -166,6 +175,8 @@ pub struct Report {
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
     pub server_cpu_percent: Option<f64>,
+    /// The server threads that ran, busiest first.
+    pub server_threads: Vec<ThreadCpu>,
     /// Bytes that the servers wrote to disk, per operation and per second.
     pub server_disk_bytes_per_op: Option<f64>,
     pub server_disk_bytes_per_s: Option<f64>,
@@ -280,6 +291,10 @@ impl Report {
         for (name, latencies) in header.servers.iter().zip(&tally.servers) {
             report.servers.extend(LatencySummary::of(latencies).map(|latency| (name.clone(), latency)));
         }
+        let thread = |(name, cpu_ns): (&str, u64)| {
+            Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
+        };
+        report.server_threads = measured.after.server_thread_ns_since(&measured.start).into_iter().filter_map(thread).collect();
         report.header = header;
         report.add_stability();
         report.add_generator(measured);

@@ -7,6 +7,7 @@ use std::fmt::Write;
 
 const BAR: usize = 34;
 const BARS_MAX: usize = 12;
+const THREADS_MAX: usize = 4;
 
 /// Formats a count with a k or M suffix.
 pub fn si(value: f64) -> String {
@@ -193,6 +194,11 @@ fn resource_lines(f: &mut String, report: &Report) {
     }
     if let Some(percent) = report.server_cpu_percent {
         let _ = writeln!(f, "  server load  {percent:.1} % of one core");
+    }
+    if !report.server_threads.is_empty() {
+        let busiest = report.server_threads.iter().take(THREADS_MAX);
+        let busiest: Vec<String> = busiest.map(|thread| format!("{} {:.2}", thread.name, thread.cpu_us_per_op)).collect();
+        let _ = writeln!(f, "  by thread    {} us/op", busiest.join(", "));
     }
     if let (Some(per_op), Some(per_s)) = (report.server_disk_bytes_per_op, report.server_disk_bytes_per_s) {
         let _ = writeln!(f, "  server disk  {per_op:.0} B written per operation, {:.1} MB/s", per_s / 1e6);

@@ -6,20 +6,15 @@ use falconer::log::LogWriteBuffer;
 use falconer::runtime::Waker;
 use falconer::runtime::ring::{IoBackend, IoRing, WRITES_MAX, WriteTarget};
 use falconer::wire::aligned::AlignedBuf;
+use falconer_limits::log::{FILE_BYTES, LogFile};
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
-use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The size of a log segment.
-const FILE_BYTES: u64 = 64 << 20;
-const EINVAL: i32 = 22;
 
 #[derive(Parser)]
 #[command(about, version)]
@@ -54,28 +49,12 @@ struct AppendReport {
     max_us: f64,
 }
 
-/// Creates a file of zeros, syncs it, and reopens it for synchronous writes. The flag is true if it supports `O_DIRECT`.
-fn make(path: &Path) -> io::Result<(File, bool)> {
-    let zeros = AlignedBuf::with_capacity(1 << 20);
-    let fresh = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    for offset in (0..FILE_BYTES).step_by(zeros.len()) {
-        fresh.write_all_at(&zeros, offset)?;
-    }
-    fresh.sync_all()?;
-    let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(path);
-    match open(libc::O_DSYNC | libc::O_DIRECT) {
-        Ok(file) => Ok((file, true)),
-        Err(error) if error.raw_os_error() == Some(EINVAL) => Ok((open(libc::O_DSYNC)?, false)),
-        Err(error) => Err(error),
-    }
-}
-
 fn cpu_time() -> Duration {
     let now = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
-fn measure(options: &Options, file: &File, direct: bool) -> io::Result<AppendReport> {
+fn measure(options: &Options, log: &LogFile) -> io::Result<AppendReport> {
     let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
     let mut ring = IoRing::new(host, Arc::new(Waker::new()?), 1, 4096)?;
     let block = Arc::new(AlignedBuf::with_capacity(options.bytes as usize));
@@ -86,7 +65,7 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<AppendRep
     while begin.elapsed().as_secs_f64() < options.seconds {
         while let Some(slot) = started[..usize::from(options.in_flight)].iter().position(Option::is_none) {
             started[slot] = Some((next, Instant::now()));
-            ring.write(next, WriteTarget { file: file.as_raw_fd(), offset, dsync: false }, LogWriteBuffer::Block(block.clone()));
+            ring.write(next, WriteTarget { file: log.file.as_raw_fd(), offset, dsync: false }, LogWriteBuffer::Block(block.clone()));
             (next, offset) = (next + 1, (offset + bytes) % (FILE_BYTES - FILE_BYTES % bytes));
         }
         ring.enter(Some(Duration::from_secs(1)))?;
@@ -106,7 +85,7 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<AppendRep
     Ok(AppendReport {
         bytes: options.bytes,
         in_flight: options.in_flight,
-        direct,
+        direct: log.direct,
         appends_per_s: latencies.len() as f64 / elapsed.as_secs_f64(),
         cpu_us_per_append: cpu.as_secs_f64() * 1e6 / latencies.len().max(1) as f64,
         p50_us: us(0.5),
@@ -118,9 +97,7 @@ fn measure(options: &Options, file: &File, direct: bool) -> io::Result<AppendRep
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
-    let path = options.dir.join(format!("bare-log-{}.tmp", std::process::id()));
-    let limit = make(&path).and_then(|(file, direct)| measure(&options, &file, direct));
-    let removed = fs::remove_file(&path);
-    println!("{}", serde_json::to_string(&limit?).expect("numbers only"));
-    removed
+    let report = measure(&options, &LogFile::create(&options.dir)?)?;
+    println!("{}", serde_json::to_string(&report).expect("numbers only"));
+    Ok(())
 }

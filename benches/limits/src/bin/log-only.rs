@@ -1,0 +1,38 @@
+//! `log-only`: parses frames, appends the write requests to a group-committed log, and responds once they are durable. It has no tree
+//! and no sessions, so it shows the minimum cost of a durable write. It runs on one thread and never reads its log.
+
+use clap::Parser;
+use falconer::runtime::ring::IoBackend;
+use falconer_limits::answers::CannedResponder;
+use falconer_limits::log::{GroupLog, LogFile};
+use falconer_limits::serving::CannedLoop;
+use std::io;
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+#[derive(Parser)]
+#[command(about, version)]
+struct Options {
+    /// The port to listen on at 127.0.0.1; 0 selects a free port.
+    #[arg(long, default_value_t = 0)]
+    port: u16,
+    /// A directory on the disk to use.
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Data size of a get response in bytes. Must match the load generator's --size.
+    #[arg(long, default_value_t = 100)]
+    size: u32,
+    /// Use epoll instead of io_uring.
+    #[arg(long)]
+    epoll: bool,
+}
+
+fn main() -> io::Result<()> {
+    let options = Options::parse();
+    falconer::runtime::raise_open_files();
+    let log = GroupLog::new(LogFile::create(&options.dir)?);
+    let listener = TcpListener::bind(("127.0.0.1", options.port))?;
+    eprintln!("log-only: listening on {}", listener.local_addr()?);
+    let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };
+    CannedLoop::new(host, CannedResponder::new(options.size, 0))?.with_log(log).run(&listener)
+}
