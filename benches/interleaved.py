@@ -302,8 +302,8 @@ def run(parser: argparse.ArgumentParser, parts: dict[str, Callable[[Bench], list
     options = parser.parse_args()
     options.rivals = {name for name in (LOG_ONLY, ZOOKEEPER, ETCD) if name.lower() not in options.without}
     options.rivals |= {RELEASE} if options.release else set()
-    for binary in filter(None, (options.falconer, options.loadgen, options.release, LOG_ONLY in options.rivals and options.log_only)):
-        if not binary.is_file():
+    for binary in (options.falconer, options.loadgen, options.release, options.log_only if LOG_ONLY in options.rivals else None):
+        if binary and not binary.is_file():
             parser.error(f"{binary} does not exist; run `cargo build --release --workspace`")
     if ETCD in options.rivals:
         if not shutil.which("etcd"):

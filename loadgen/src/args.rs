@@ -3,12 +3,14 @@
 use crate::actions::Action;
 use crate::arrivals::{Arrivals, RateStep, Schedule};
 use crate::background::BackgroundCommand;
+use crate::clock::StartTime;
 use crate::compare::{Side, parse_side};
 use crate::content::SizeDistribution;
 use crate::gates::Gates;
 use crate::security::Security;
 use crate::server::Server;
 use crate::spec::{OperationKind, WorkloadSpec};
+use crate::tune::Knob;
 use clap::{Args, Parser, Subcommand};
 use falconer_cli::TlsOptions;
 use falconer_cli::parse_duration;
@@ -32,7 +34,7 @@ impl Arguments {
         let mut arguments = Arguments::parse();
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
-            Some(Command::List { .. }) => return Ok(arguments),
+            Some(Command::List { .. } | Command::Merge { .. } | Command::Tune(_) | Command::Scale(_)) => return Ok(arguments),
             Some(Command::Compare(compare)) => &mut compare.target,
             Some(Command::Fill(fill)) => &mut fill.target,
             Some(Command::Clean { target, .. }) => target,
@@ -49,6 +51,20 @@ pub enum Command {
     /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
     Compare(CompareArgs),
+    /// Combine the saved reports of generators that ran with the same --start-at.
+    Merge {
+        /// Reports written with --save or --json.
+        #[arg(required = true, num_args = 2.., value_name = "FILE")]
+        reports: Vec<PathBuf>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Start Falconer with candidate settings on this machine, and write the best as a profile.
+    #[command(mut_args = local_load_arg)]
+    Tune(TuneArgs),
+    /// Start Falconer with several shard counts on this machine, and report throughput, CPU time per stage and the limit.
+    #[command(mut_args = local_load_arg)]
+    Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
     Fill(FillOptions),
     /// Delete the root node (--root) and everything below it.
@@ -65,6 +81,9 @@ pub enum Command {
 pub struct RunArgs {
     /// A workload from `falconer-loadgen list`, or a TOML file. Defaults to mixed.
     pub workload: Option<String>,
+    /// Start to measure at this Unix time, together with other generators. Give each its own --root, and `merge` their reports.
+    #[arg(long, value_name = "SECONDS", value_parser = StartTime::parse, conflicts_with_all = ["ops", "repeat", "find_max"])]
+    pub start_at: Option<StartTime>,
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]
@@ -96,6 +115,73 @@ pub struct CompareArgs {
     pub target: TargetArgs,
     #[command(flatten)]
     pub load: LoadArgs,
+}
+
+/// Search for the best server settings.
+#[derive(Args, Clone, Debug)]
+pub struct TuneArgs {
+    /// A workload from `falconer-loadgen list`, or a TOML file.
+    #[arg(default_value = "mixed")]
+    pub workload: String,
+    /// Conditions under which the rate is maximised, such as 'p99<5ms'.
+    #[arg(long, value_name = "CONDITIONS")]
+    pub goal: Gates,
+    /// The profile to write.
+    #[arg(long, value_name = "FILE", default_value = "tuned.toml")]
+    pub output: PathBuf,
+    /// Search these values of a setting instead of the built-in candidates: threads.shards=2,4. Can be repeated.
+    #[arg(long = "try", value_name = "KEY=VALUES", value_parser = Knob::parse)]
+    pub knobs: Vec<Knob>,
+    /// Number of rounds that compare the best candidate with the default. More rounds detect smaller gains.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=100))]
+    pub rounds: u32,
+    #[command(flatten)]
+    pub local: LocalArgs,
+    #[command(flatten)]
+    pub load: LoadArgs,
+}
+
+/// Measure how the server scales.
+#[derive(Args, Clone, Debug)]
+pub struct ScaleArgs {
+    /// Workloads from `falconer-loadgen list`, or TOML files.
+    #[arg(default_values = ["read", "write", "create"])]
+    pub workloads: Vec<String>,
+    /// Comma-separated shard counts. Defaults to powers of two up to the server's CPUs.
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub shards: Vec<u32>,
+    /// Number of runs per shard count.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub rounds: u32,
+    #[command(flatten)]
+    pub local: LocalArgs,
+    #[command(flatten)]
+    pub load: LoadArgs,
+}
+
+/// The servers that a command starts.
+#[derive(Args, Clone, Debug)]
+pub struct LocalArgs {
+    /// The server's binary. Defaults to `falconer` beside this program or in PATH.
+    #[arg(long, value_name = "FILE")]
+    pub falconer: Option<PathBuf>,
+    /// A directory on the disk to use. The data is deleted afterwards.
+    #[arg(long, default_value = ".")]
+    pub dir: PathBuf,
+}
+
+/// Adapts an option of [`LoadArgs`] to the commands that perform many runs on their own servers.
+fn local_load_arg(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "duration" => arg.default_value("2"),
+        "warmup" => arg.default_value("500ms"),
+        "threads" => {
+            let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+            arg.default_value(&*(cpus / 3).clamp(1, 16).to_string().leak())
+        }
+        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" => arg.hide(true),
+        _ => arg,
+    }
 }
 
 /// The service under test.
@@ -257,7 +343,27 @@ pub struct FillOptions {
     pub threads: u32,
 }
 
+impl TargetArgs {
+    /// Returns the values that apply without any option.
+    pub fn defaults() -> TargetArgs {
+        Arguments::parse_from(["falconer-loadgen"]).run.target
+    }
+}
+
 impl LoadArgs {
+    /// Rejects the options whose values `command` chooses itself.
+    pub fn reject_run_control(&self, command: &str) -> Result<(), String> {
+        let options = [
+            ("--ops", self.ops.is_some()),
+            ("--rate", self.rate.is_some()),
+            ("--at", !self.at.is_empty()),
+            ("--find-max", self.find_max.is_some()),
+            ("--repeat", self.repeat > 1),
+            ("--keep", self.keep),
+        ];
+        options.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(option, _)| Err(format!("{option} does not apply to `{command}`")))
+    }
+
     /// Applies the command-line overrides to `spec` and validates it.
     pub fn apply(&self, spec: &mut WorkloadSpec) -> Result<(), String> {
         let set = |field: &mut u32, flag: Option<u32>| *field = flag.unwrap_or(*field);

@@ -4,7 +4,7 @@
 //! Waits for workers have a time limit. A protocol violation ends the run early and keeps the measurements taken so far.
 
 use crate::actions::{Action, ActionResult, ActionSchedule};
-use crate::clock::now_ns;
+use crate::clock::{StartTime, now_ns};
 use crate::failure::WorkerError;
 use crate::meter::{RunPhase, SecondHistogram, SharedRunState};
 use crate::process::{MonitorSample, ProcessError, ProcessMonitor};
@@ -36,6 +36,8 @@ pub enum PhaseEnd {
 #[derive(Clone, Copy, Debug)]
 pub struct Phases {
     pub warm_up: Duration,
+    /// The start of the measured phase. The warm-up is delayed or shortened to end then.
+    pub start_at: Option<StartTime>,
     pub until: PhaseEnd,
     /// Time limit for each phase.
     pub limit: Duration,
@@ -65,6 +67,8 @@ pub enum RunError {
     TooLong { phase: &'static str, limit: Duration },
     #[error("interrupted before the measured phase")]
     Interrupted,
+    #[error("the setup ended {:.1} s after --start-at; choose a later time", .0.as_secs_f64())]
+    Late(Duration),
     #[error("a worker thread exited unexpectedly")]
     Died,
 }
@@ -172,9 +176,15 @@ impl WorkerPool {
         self.wait("opening the sessions", WaitCondition::Reports(phases.limit), &mut nothing, hooks)?;
         let opening = begin.elapsed();
         let opened = hooks.monitor.sample()?;
-        if !phases.warm_up.is_zero() && self.failure.is_none() {
+        let mut warm_up = phases.warm_up;
+        if let Some(start_at) = phases.start_at.filter(|_| self.failure.is_none()) {
+            let pause = start_at.remaining().map_err(RunError::Late)?.saturating_sub(warm_up);
+            self.wait("the wait for the start", WaitCondition::Pause(pause), &mut nothing, hooks)?;
+            warm_up = start_at.remaining().unwrap_or_default();
+        }
+        if !warm_up.is_zero() && self.failure.is_none() {
             self.shared.set(RunPhase::WarmUp);
-            self.wait("the warm-up", WaitCondition::Pause(phases.warm_up), &mut nothing, hooks)?;
+            self.wait("the warm-up", WaitCondition::Pause(warm_up), &mut nothing, hooks)?;
         }
         if hooks.interrupted.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted);

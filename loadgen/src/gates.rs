@@ -95,6 +95,12 @@ impl FromStr for Gates {
     }
 }
 
+impl std::fmt::Display for Gates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0.iter().map(|gate| gate.text.as_str()).collect::<Vec<_>>().join(","))
+    }
+}
+
 fn parse_gate(text: &str) -> Result<Gate, String> {
     let at =
         text.find(['<', '>', '=']).ok_or_else(|| format!("invalid condition {text:?}: expected a form such as p99<5ms or errors=0"))?;

@@ -48,7 +48,7 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
         Some((_, report)) => Ok(Report { curve, curve_limits: gates.times(), ..report }),
         None => {
             let (rate, why) = failed_at.unwrap_or_default();
-            Err(PlanError::Refused(format!("no rate met the conditions; at {rate:.0}/s: {why}")))
+            Err(PlanError::NoRate { rate, why })
         }
     }
 }

@@ -24,18 +24,21 @@ mod coordinator;
 mod failure;
 mod gates;
 mod knee;
+mod local;
 mod meter;
 mod operation;
 mod plan;
 mod process;
 mod progress;
 mod report;
+mod scale;
 mod security;
 mod server;
 mod server_metrics;
 mod significance;
 mod spec;
 mod stats;
+mod tune;
 mod worker;
 mod workload;
 
@@ -47,7 +50,7 @@ use falconer_loadgen::content;
 use gates::Gates;
 use plan::{PlanError, RunObserver, RunPlan};
 use progress::ProgressDisplay;
-use report::{MemoryUnit, Report, RunEnvironment};
+use report::{JointRun, MemoryUnit, Report, RunEnvironment};
 use spec::{Recipe, WorkloadSpec};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -77,6 +80,9 @@ fn main() -> ExitCode {
         None => run(&arguments.run, &interrupted).map(|report| (report, &arguments.run.output)),
         Some(Command::List { workload }) => return list(workload.as_deref()),
         Some(Command::Compare(options)) => return compare(options, &interrupted),
+        Some(Command::Merge { reports, output }) => merge(reports).map(|report| (report, output)),
+        Some(Command::Tune(options)) => return exit_code(tune::tune(options, &interrupted)),
+        Some(Command::Scale(options)) => return exit_code(scale::scale(options, &interrupted)),
         Some(Command::Fill(options)) => fill(options, &interrupted).map(|report| (report, &options.output)),
         Some(Command::Clean { target, output }) => clean(target).map(|report| (report, output)),
     };
@@ -88,7 +94,25 @@ fn main() -> ExitCode {
 
 fn failed(error: &PlanError) -> ExitCode {
     eprintln!("falconer-loadgen: {error}");
-    ExitCode::from(2)
+    ExitCode::from(if matches!(error, PlanError::Incorrect(_)) { 1 } else { 2 })
+}
+
+fn exit_code(result: Result<(), PlanError>) -> ExitCode {
+    result.map_or_else(|error| failed(&error), |()| ExitCode::SUCCESS)
+}
+
+fn unusable(path: &Path, error: &dyn std::fmt::Display) -> PlanError {
+    PlanError::Refused(format!("{}: {error}", path.display()))
+}
+
+fn read_report(path: &Path) -> Result<Report, PlanError> {
+    let text = std::fs::read_to_string(path).map_err(|error| unusable(path, &error))?;
+    serde_json::from_str(&text).map_err(|error| unusable(path, &error))
+}
+
+fn merge(files: &[PathBuf]) -> Result<Report, PlanError> {
+    let read = |path: &PathBuf| Ok((path.display().to_string(), read_report(path)?));
+    report::merge(&files.iter().map(read).collect::<Result<Vec<_>, PlanError>>()?).map_err(PlanError::Refused)
 }
 
 /// Prints the report, writes the output files and evaluates the conditions. Returns the exit status.
@@ -106,15 +130,12 @@ fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError>
         (&output.hgrm, report::hgrm),
         (&output.html, report::html),
     ];
-    let unusable = |path: &Path, error: &dyn std::fmt::Display| PlanError::Refused(format!("{}: {error}", path.display()));
     for (path, format) in files.iter().filter_map(|(path, format)| Some((path.as_ref()?, format))) {
         std::fs::write(path, format(report)).map_err(|error| unusable(path, &error))?;
     }
     let mut failures = output.gates.as_ref().map_or(Vec::new(), |gates| gates.failures(report));
     if let Some(path) = &output.baseline {
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(path, &error))?;
-        let baseline: Report = serde_json::from_str(&text).map_err(|error| unusable(path, &error))?;
-        failures.extend(gates::regressions(report, &baseline, f64::from(output.tolerance) / 100.0));
+        failures.extend(gates::regressions(report, &read_report(path)?, f64::from(output.tolerance) / 100.0));
     }
     failures.iter().for_each(|text| eprintln!("falconer-loadgen: FAILED {text}"));
     Ok(match (report.is_clean(), failures.is_empty()) {
@@ -163,6 +184,7 @@ fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError>
         schedule: load.schedule(),
         actions: &actions,
         responsive_servers: Vec::new(),
+        start_at: options.start_at,
     };
     if let Some(gates) = &load.find_max {
         return find_max(&name, plan, gates, &mut live, interrupted);
@@ -232,8 +254,15 @@ fn compare_sides(options: &args::CompareArgs, interrupted: &AtomicBool) -> Resul
             let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
             let target = args::TargetArgs { servers, server_pids, ..options.target.clone() };
             let schedule = options.load.schedule();
-            let plan =
-                RunPlan { target: &target, spec: &spec, load: &options.load, schedule, actions: &[], responsive_servers: Vec::new() };
+            let plan = RunPlan {
+                target: &target,
+                spec: &spec,
+                load: &options.load,
+                schedule,
+                actions: &[],
+                responsive_servers: Vec::new(),
+                start_at: None,
+            };
             let background = options.during.iter().filter(|during| during.side == side.name);
             let background = background.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
             let report = match run_once(&name, &plan, &mut live, interrupted) {
@@ -261,6 +290,9 @@ fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrup
     let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
     let mut report = Report::new(name, title(name, plan, &header), header, &findings.measured, extra);
     report.offered_per_s = plan.schedule.as_ref().map(|schedule| schedule.mean_rate(findings.measured.elapsed));
+    let joint =
+        |start: clock::StartTime| JointRun::new(start.0, vec![plan.target.root.clone()], &findings.measured.tally, &report.header.servers);
+    report.joint = plan.start_at.map(joint);
     report.checked_at_end = findings.checked_at_end;
     report.under_way = plan.spec.connections.saturating_mul(plan.spec.outstanding);
     Ok(report)

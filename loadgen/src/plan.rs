@@ -6,6 +6,7 @@ use crate::acl::EncodedAcl;
 use crate::actions::{Action, judge_recovery};
 use crate::args::{FillOptions as FillArgs, LoadArgs, TargetArgs};
 use crate::arrivals::Schedule;
+use crate::clock::StartTime;
 use crate::content::{Directories, NodePaths, SizeDistribution};
 use crate::control::{ControlClient, ControlError};
 use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, SecondStats, run};
@@ -38,6 +39,12 @@ pub enum PlanError {
     NotEmpty { root: String, children: usize },
     #[error("cannot prefill the tree: {0}")]
     Prefill(String),
+    #[error("no rate met the conditions; at {rate:.0}/s: {why}")]
+    NoRate { rate: f64, why: String },
+    #[error("the server did not start: {0}")]
+    ServerStart(String),
+    #[error("the server returned an incorrect result: {0}")]
+    Incorrect(String),
     #[error("{0}")]
     Refused(String),
 }
@@ -65,6 +72,8 @@ pub struct RunPlan<'a> {
     pub actions: &'a [Action],
     /// Servers that respond to four-letter commands.
     pub responsive_servers: Vec<Server>,
+    /// The agreed start of the measured phase.
+    pub start_at: Option<StartTime>,
 }
 
 /// The results of a run.
@@ -162,7 +171,7 @@ fn run_unmeasured<W: Workload>(
     workers: Vec<(WorkerSettings, W)>,
     interrupted: &AtomicBool,
 ) -> Result<RunMeasurements, RunError> {
-    let phases = Phases { warm_up: Duration::ZERO, until: PhaseEnd::Finished, limit: target.limit };
+    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: target.limit };
     let monitor = ProcessMonitor::default();
     run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row: &mut |_| {}, interrupted })
 }
@@ -191,6 +200,9 @@ impl RunPlan<'_> {
         if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle) {
             let text = "--reconnect and --at require a mix or idle workload: the other recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
+        }
+        if let Some(start_at) = self.start_at {
+            start_at.check(self.target.limit).map_err(PlanError::Refused)?;
         }
         ensure_file_limit(self.spec.connections, self.load.threads)?;
         prepare(self.target, &self.directories())?;
@@ -324,7 +336,7 @@ impl RunPlan<'_> {
             pages: self.target.metrics.clone(),
             security: self.target.security.clone(),
         };
-        let phases = Phases { warm_up: load.warmup, until, limit: self.target.limit };
+        let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
         let RunObserver { on_row, interrupted } = observer;
         let mut hooks = RunHooks { monitor: &monitor, actions: self.actions, on_row: *on_row, interrupted };
         run((0..parts).map(worker).collect(), phases, &mut hooks)
@@ -366,7 +378,7 @@ pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMea
         let keys = partition(options.nodes, part, options.threads);
         (settings, Fill::new(names.clone(), SizeDistribution::Fixed(options.size), keys, 0..0, 0))
     };
-    let phases = Phases { warm_up: Duration::ZERO, until: PhaseEnd::Finished, limit: options.target.limit };
+    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: options.target.limit };
     let monitor = ProcessMonitor { servers: options.target.server_pids.clone(), ..ProcessMonitor::default() };
     let RunObserver { on_row, interrupted } = observer;
     let mut hooks = RunHooks { monitor: &monitor, actions: &[], on_row: *on_row, interrupted };

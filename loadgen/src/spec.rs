@@ -107,6 +107,8 @@ pub enum KeyDistribution {
     One,
     /// Zipfian with this exponent; 0.99 is typical.
     Zipf(f64),
+    /// Zipfian by age: reads prefer the nodes that were created last.
+    Latest(f64),
 }
 
 /// The behaviour of the connections: a weighted mix of requests, or a ZooKeeper recipe.
@@ -229,6 +231,10 @@ const BUILT_IN: &[(&str, &str)] = built_in_names![
     "hot-key"
     "large"
     "paper"
+    "ycsb-a"
+    "ycsb-b"
+    "ycsb-c"
+    "ycsb-d"
     "lock"
     "queue"
     "registry"
@@ -305,7 +311,7 @@ impl WorkloadSpec {
         if self.herd_ms > 0 && self.recipe != Recipe::Mix {
             return Err("herd-ms: valid only for mixes".into());
         }
-        if let KeyDistribution::Zipf(skew) = self.pick
+        if let KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) = self.pick
             && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
         {
             return Err(format!("zipf {skew}: the exponent must be above 0, at most 5, and not 1"));
@@ -362,6 +368,11 @@ impl WorkloadSpec {
             let creates = matches!(operation.kind, OperationKind::Create | OperationKind::Churn);
             if (operation.ephemeral || operation.sequential) && !creates {
                 return Err(format!("{:?}: only `create` and `churn` can be ephemeral or sequential", operation.kind));
+            }
+            let only_adds =
+                matches!(operation.kind, OperationKind::Get | OperationKind::Create) && !operation.ephemeral && !operation.sequential;
+            if matches!(self.pick, KeyDistribution::Latest(_)) && !only_adds {
+                return Err("pick: `latest` is valid only with `get` and with creates that are neither ephemeral nor sequential".into());
             }
             if operation.ephemeral && self.population > 0 {
                 return Err("population cannot be combined with ephemeral creates".into());
@@ -428,6 +439,7 @@ mod tests {
         assert!(watches("recipe = 'idle'\n[watch]\ndata = 1", 1).unwrap_err().contains("only for mixes"));
         assert!(refused("size = [9, 8]\n[[operation]]\ndo = 'create'").contains("size"));
         assert!(refused("pick = { zipf = 1.0 }\n[[operation]]\ndo = 'create'").contains("zipf"));
+        assert!(refused("pick = { latest = 0.99 }\n[[operation]]\ndo = 'churn'").contains("latest"));
         let mixed = "[[operation]]\ndo = 'create'\n[[operation]]\ndo = 'churn'\nephemeral = true";
         assert!(refused(mixed).contains("all creates"));
     }

@@ -2,7 +2,7 @@
 //! of two minutes.
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Number of violations whose messages are kept. Further ones are only counted.
@@ -12,7 +12,7 @@ const LATENCY_NS_MAX: u64 = 120_000_000_000;
 pub const TICK_NS: u64 = 100_000_000;
 
 /// A timed operation type. One operation of a recipe may consist of several requests.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Op {
     Get,

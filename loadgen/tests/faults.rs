@@ -383,6 +383,32 @@ fn sessions_log_in_by_sasl_or_the_run_ends() {
 }
 
 #[test]
+fn generators_start_together_and_their_reports_merge() {
+    let address = start(Fault::None);
+    let now = || std::time::UNIX_EPOCH.elapsed().unwrap();
+    let start_at = now().as_secs() + 4;
+    let files = ["a", "b"].map(|name| format!("{}/joint-{}-{name}.json", env!("CARGO_TARGET_TMPDIR"), address.port()));
+    let generator = |root: &str, file: &str, start_at: u64| {
+        let options = format!("write -c 2 -o 1 -k 4 -w 100ms -d 300ms --root {root} --start-at {start_at} --save");
+        run(address, &options.split(' ').chain([file]).collect::<Vec<_>>())
+    };
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| generator("/a", &files[0], start_at));
+        for output in [generator("/b", &files[1], start_at), other.join().unwrap()] {
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
+    });
+    assert!(now().as_secs() >= start_at);
+    let ops = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json).unwrap()["all"]["ops"].as_u64().unwrap();
+    let merged = Command::new(env!("CARGO_BIN_EXE_falconer-loadgen")).args(["merge", "--json"]).args(&files).output().unwrap();
+    assert_eq!(ops(&merged.stdout), files.iter().map(|file| ops(&std::fs::read(file).unwrap())).sum::<u64>());
+    for (start_at, words) in [(start_at, "s ago"), (start_at * 1000, "exceeds --limit")] {
+        let output = generator("/a", &files[0], start_at);
+        assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(words), "{output:?}");
+    }
+}
+
+#[test]
 fn a_wrong_request_id_ends_the_run() {
     expect(Fault::WrongXid, 1, "a reply was lost, duplicated or reordered");
 }

@@ -7,18 +7,20 @@ mod chart;
 mod files;
 mod header;
 mod html;
+mod merge;
 mod text;
 
 pub use files::{csv, curve_rows, hgrm, md};
 pub use header::RunEnvironment;
 pub use html::{compare_html, html};
+pub use merge::{JointRun, merge};
 pub use text::{one_line, screen, si, us_text};
 
 use crate::actions::ActionResult;
 use crate::coordinator::{RunMeasurements, SecondStats};
 use crate::process::MonitorSample;
 use crate::server_metrics::ServerMetrics;
-use crate::stats::{Latencies, Op, OpLatencies};
+use crate::stats::{Latencies, Op, OpLatencies, Tally};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -196,6 +198,9 @@ pub struct Report {
     /// For `--find-max`: latency by offered rate, and the latency limits as label and microseconds.
     pub curve: Vec<CurvePoint>,
     pub curve_limits: Vec<(String, f64)>,
+    /// Present if the run had an agreed start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joint: Option<JointRun>,
 }
 
 /// Returns latencies at quantiles that approach 1.
@@ -244,10 +249,9 @@ fn metric_pairs(start: &MonitorSample, end: &MonitorSample) -> BTreeMap<String, 
 impl Report {
     pub fn new(scenario: &str, title: String, header: RunEnvironment, measured: &RunMeasurements, extra: MemoryUnit) -> Report {
         let (tally, seconds) = (&measured.tally, measured.elapsed.as_secs_f64());
-        let all = tally.times(|_| true);
         // In an open loop, throughput counts operations completed within the phase, while latency covers those due within it.
         let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
-        let ops = if all.service.is_empty() { tally.count() } else { in_rows };
+        let ops = if tally.ops.values().all(|times| times.service.is_empty()) { tally.count() } else { in_rows };
         let server_cpu_ns = measured.after.server_cpu_ns_since(&measured.start);
         let disk_bytes = measured.after.server_disk_bytes_since(&measured.start);
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
@@ -266,11 +270,6 @@ impl Report {
             disconnects: tally.disconnects,
             expiries: tally.expiries,
             events: tally.events,
-            all: LatencySummary::of(&all.response),
-            service: LatencySummary::of(&all.service),
-            read: LatencySummary::of(&tally.times(Op::is_read).response),
-            write: LatencySummary::of(&tally.times(|op| !op.is_read()).response),
-            operations: tally.ops.iter().filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?))).collect(),
             longest_stall_ms: measured.stall.1.as_secs_f64() * 1000.0,
             longest_stall_at_s: measured.stall.0,
             actions: measured.actions.clone(),
@@ -283,14 +282,9 @@ impl Report {
             server_rss_before_bytes: measured.before.server_rss_bytes(),
             server_rss_after_bytes: measured.after.server_rss_bytes(),
             rows: measured.rows.clone(),
-            spectrum: spectrum(&all.response),
-            service_spectrum: spectrum(&all.service),
-            bars: bars(&all.response),
             ..Report::default()
         };
-        for (name, latencies) in header.servers.iter().zip(&tally.servers) {
-            report.servers.extend(LatencySummary::of(latencies).map(|latency| (name.clone(), latency)));
-        }
+        report.set_latencies(tally, &header.servers);
         let thread = |(name, cpu_ns): (&str, u64)| {
             Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
         };
@@ -300,6 +294,21 @@ impl Report {
         report.add_generator(measured);
         report.add_extra(measured, extra);
         report
+    }
+
+    /// Summarises the histograms. `servers` names those of `tally.servers`.
+    fn set_latencies(&mut self, tally: &Tally, servers: &[String]) {
+        let all = tally.times(|_| true);
+        self.all = LatencySummary::of(&all.response);
+        self.service = LatencySummary::of(&all.service);
+        self.read = LatencySummary::of(&tally.times(Op::is_read).response);
+        self.write = LatencySummary::of(&tally.times(|op| !op.is_read()).response);
+        self.operations = tally.ops.iter().filter_map(|(op, times)| Some((op.name().to_string(), op_report(times)?))).collect();
+        self.spectrum = spectrum(&all.response);
+        self.service_spectrum = spectrum(&all.service);
+        self.bars = bars(&all.response);
+        let by_server = servers.iter().zip(&tally.servers);
+        self.servers = by_server.filter_map(|(name, latencies)| Some((name.clone(), LatencySummary::of(latencies)?))).collect();
     }
 
     fn add_stability(&mut self) {

@@ -25,6 +25,12 @@ pub enum MixSent {
         key: u32,
         floor: i32,
     },
+    /// Reads the `sequence`-th node of connection `number`. With several servers, it need not be visible yet.
+    GetCreated {
+        number: u32,
+        sequence: u32,
+        must_exist: bool,
+    },
     Exists {
         key: u32,
         floor: i32,
@@ -73,7 +79,7 @@ pub enum MixSent {
 impl MixSent {
     pub fn op(self) -> Op {
         match self {
-            MixSent::Get { .. } => Op::Get,
+            MixSent::Get { .. } | MixSent::GetCreated { .. } => Op::Get,
             MixSent::Exists { .. } => Op::Exists,
             MixSent::List { .. } => Op::List,
             MixSent::Sync => Op::Sync,
@@ -129,6 +135,15 @@ impl OwnedNodes {
     }
 }
 
+/// An acknowledged create.
+#[derive(Clone, Copy)]
+pub(super) struct CreatedNode {
+    pub number: u32,
+    pub sequence: u32,
+    /// A session that has seen this zxid must see the node.
+    pub zxid: i64,
+}
+
 /// The parameters of one worker's part of the mix.
 #[derive(Clone, Debug)]
 pub struct MixPlan {
@@ -157,6 +172,8 @@ pub struct Mix {
     pub(super) keys: Vec<MixKey>,
     pub(super) own: Vec<OwnedNodes>,
     pub(super) given: Vec<u32>,
+    /// Oldest first. Kept only for [`KeyDistribution::Latest`].
+    pub(super) created: Vec<CreatedNode>,
     pub(super) tracker: WatchTracker,
     weights: u32,
     /// True if the mix has both creates and deletes, which are then kept in balance.
@@ -178,6 +195,7 @@ impl Mix {
             keys: vec![MixKey::default(); plan.keys.len()],
             own: plan.numbers.clone().map(|_| OwnedNodes { next: plan.population, ..OwnedNodes::default() }).collect(),
             given: Vec::new(),
+            created: Vec::new(),
             tracker: tracker(&plan),
             weights: plan.operations.iter().map(|operation| operation.weight).sum(),
             balanced: grows && shrinks,
@@ -223,7 +241,7 @@ impl Mix {
         match self.plan.pick {
             KeyDistribution::Uniform => self.rng.below(count),
             KeyDistribution::One => 0,
-            KeyDistribution::Zipf(skew) => {
+            KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) => {
                 let power = 1.0 - skew;
                 let timing = (f64::from(count) + 1.0).powf(power) - 1.0;
                 let rank = (1.0 + (1.0 - self.rng.unit()) * timing).powf(1.0 / power) as u32;
@@ -248,7 +266,16 @@ impl Mix {
     }
 
     fn send_read(&mut self, handle: &mut ConnectionHandle<'_, MixSent>, timing: OpTiming, data: bool) {
-        let offset = self.pick(self.keys.len() as u32) as usize;
+        let count = self.keys.len() + self.created.len();
+        let rank = self.pick(count as u32) as usize;
+        let offset = if matches!(self.plan.pick, KeyDistribution::Latest(_)) { count - 1 - rank } else { rank };
+        if let Some(at) = offset.checked_sub(self.keys.len()) {
+            let CreatedNode { number, sequence, zxid } = self.created[at];
+            let must_exist = self.plan.one_server || zxid <= handle.session.ticket().last_zxid;
+            self.plan.paths.own(&mut self.path, number, sequence);
+            let request = Request::GetData { path: self.path.as_str().into(), watch: false };
+            return handle.send(&request, MixSent::GetCreated { number, sequence, must_exist }, timing);
+        }
         let key = self.plan.keys.start + offset as u32;
         let floor = self.floor(offset, handle.index, handle.session.ticket().last_zxid);
         self.plan.paths.key(&mut self.path, key);
@@ -506,7 +533,7 @@ impl Workload for Mix {
             }
             MixSent::DeleteSequential { .. } => self.own[index].counters_uncertain += 1,
             MixSent::Get { .. } | MixSent::Exists { .. } | MixSent::List { .. } | MixSent::Sync => {}
-            MixSent::MultiGet { .. } | MixSent::Watch(_) => {}
+            MixSent::GetCreated { .. } | MixSent::MultiGet { .. } | MixSent::Watch(_) => {}
         }
     }
 

@@ -1,10 +1,11 @@
 //! Verifies the responses to a mix against the known state.
 
 use super::ConnectionHandle;
-use super::mix::{Mix, MixSent};
+use super::mix::{CreatedNode, Mix, MixSent};
 use super::watch_tracker::{MixWatchKind, WatchRequest};
 use crate::content::Content;
 use crate::operation::Reply;
+use crate::spec::KeyDistribution;
 use crate::stats::{Violation, ViolationKind};
 use falconer_wire::code::Code;
 use falconer_wire::jute::{JuteReader, Malformed};
@@ -24,6 +25,7 @@ impl Mix {
         match (sent, reply.err) {
             (MixSent::Watch(watch_request), err) => return self.check_watch(handle, watch_request, err, reply.body),
             (_, Code::OK) => {}
+            (MixSent::GetCreated { must_exist: false, .. }, Code::NO_NODE) => return Ok(()),
             (MixSent::Delete { sequence }, Code::NO_NODE) if self.own[handle.index].uncertain.remove(&sequence) => return Ok(()),
             (_, code) => return Err(handle.bad_code(&format!("{sent:?}"), code)),
         }
@@ -36,6 +38,14 @@ impl Mix {
                 let stat = Stat::decode(&mut reader).map_err(malformed)?;
                 self.check_read(key, floor, Some(data), &stat)?;
                 self.check_event_order(handle.index, key, &stat)?;
+            }
+            MixSent::GetCreated { number, sequence, .. } => {
+                let data = reader.buffer().map_err(malformed)?.unwrap_or(&[]);
+                let stat = Stat::decode(&mut reader).map_err(malformed)?;
+                if stat.version != 0 || !self.content.matches(number ^ sequence, 0, data) {
+                    let text = format!("node {sequence} of connection {number}: the data is not what was written");
+                    return Err(Violation::new(ViolationKind::Data, text));
+                }
             }
             MixSent::Exists { key, floor } => {
                 let stat = Stat::decode(&mut reader).map_err(malformed)?;
@@ -53,6 +63,9 @@ impl Mix {
                 let number = self.plan.numbers.start + handle.index as u32;
                 self.plan.paths.own(&mut self.path, number, sequence);
                 self.check_path(&reader.required().map_err(malformed)?)?;
+                if matches!(self.plan.pick, KeyDistribution::Latest(_)) {
+                    self.created.push(CreatedNode { number, sequence, zxid: handle.session.ticket().last_zxid });
+                }
             }
             MixSent::CreateSequential => self.check_sequential(handle.index, &reader.required().map_err(malformed)?)?,
             MixSent::Delete { .. } | MixSent::DeleteSequential { .. } => {}

@@ -107,6 +107,27 @@ fn right_replies_pass() {
 }
 
 #[test]
+fn the_latest_node_is_read_most_and_must_exist_once_it_is_visible() {
+    let mut fixture = fixture(&[OperationKind::Get], true);
+    fixture.mix.plan.pick = KeyDistribution::Latest(0.99);
+    for sequence in 0..10 {
+        let (mut path, mut body) = (String::new(), Vec::new());
+        fixture.mix.plan.paths.own(&mut path, 1, sequence);
+        write_string(&mut body, &path);
+        assert_eq!(fixture.check(1, MixSent::Create { sequence }, Code::OK, &body), None);
+    }
+    (0..1000).for_each(|_| fixture.issue(0));
+    let sent: Vec<MixSent> = fixture.session.take_unanswered().map(|(sent, _)| sent).collect();
+    let get = |sequence, must_exist| MixSent::GetCreated { number: 1, sequence, must_exist };
+    let reads = [9, 5, 0].map(|sequence| sent.iter().filter(|sent| **sent == get(sequence, true)).count());
+    assert!(reads[0] > reads[1] && reads[1] > reads[2] && reads[2] > 0, "{reads:?}");
+    assert_eq!(fixture.check(0, get(9, true), Code::OK, &data_and_stat(1 ^ 9, 0, 0, 5)), None);
+    assert_eq!(fixture.check(0, get(9, true), Code::OK, &data_and_stat(1 ^ 8, 0, 0, 5)), Some(ViolationKind::Data));
+    assert_eq!(fixture.check(0, get(9, true), Code::NO_NODE, &[]), Some(ViolationKind::Code));
+    assert_eq!(fixture.check(0, get(9, false), Code::NO_NODE, &[]), None);
+}
+
+#[test]
 fn stale_and_impossible_reads_are_reported() {
     let mut fixture = written(true);
     let get = MixSent::Get { key: 10, floor: 1 };

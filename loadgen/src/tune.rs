@@ -1,0 +1,235 @@
+//! `tune`: searches for the server settings that sustain the highest rate under a latency goal.
+//!
+//! The search changes one setting at a time and keeps each change that helps. It is biased towards lucky runs, so it only nominates a
+//! candidate. New rounds, which alternate between the candidate and the default, decide whether the gain exceeds the noise.
+
+use crate::args::{LoadArgs, TuneArgs};
+use crate::arrivals::{RateStep, Schedule};
+use crate::knee;
+use crate::local::{LocalBench, Settings, profile_text};
+use crate::plan::PlanError;
+use crate::progress::ProgressDisplay;
+use crate::report::si;
+use crate::significance::Ratio;
+use falconer_cli::markdown_table;
+use falconer_runtime::config::SETTINGS;
+use std::sync::atomic::AtomicBool;
+
+/// The search keeps a change only if it raises the rate by this factor.
+const GAIN_MIN: f64 = 1.05;
+/// The relative resolution of [`knee::find_max`].
+const RESOLUTION: f64 = 1.0 / 16.0;
+
+/// The settings that are searched by default, in this order. None of them affects durability.
+const KNOBS: [&str; 9] = [
+    "threads.pipeline=shared,dedicated",
+    "tuning.apply=shared,dedicated",
+    "threads.pinning=none",
+    "threads.runtime=epoll",
+    "tuning.poll_us=50,500",
+    "tuning.napi_busy_poll_us=50",
+    "tuning.commit_window_us=100,1000",
+    "tuning.wake_window_us=50,200",
+    "data.snapshot_txns=1000000",
+];
+
+/// A setting and the values to try.
+#[derive(Clone, Debug)]
+pub struct Knob {
+    key: String,
+    values: Vec<toml::Value>,
+}
+
+impl Knob {
+    /// Parses `KEY=VALUE,VALUE`. A value that is not valid TOML is a string.
+    pub fn parse(text: &str) -> Result<Knob, String> {
+        let (key, values) = text.split_once('=').ok_or("expected KEY=VALUE,VALUE, such as threads.shards=2,4")?;
+        if SETTINGS.iter().all(|setting| setting.key != key) {
+            return Err(format!("unknown setting {key:?}; expected a key of the settings reference, such as threads.shards"));
+        }
+        let value = |text: &str| text.parse::<toml::Value>().unwrap_or_else(|_| text.into());
+        Ok(Knob { key: key.into(), values: values.split(',').map(value).collect() })
+    }
+
+    fn defaults(cpus: usize) -> Vec<Knob> {
+        let mut shards = vec![cpus / 4, cpus / 2];
+        shards.retain(|count| *count > 0);
+        let shards = Knob { key: "threads.shards".into(), values: shards.into_iter().map(|count| (count as i64).into()).collect() };
+        [shards].into_iter().chain(KNOBS.iter().filter_map(|text| Knob::parse(text).ok())).collect()
+    }
+}
+
+fn label(settings: &Settings) -> String {
+    let pairs: Vec<String> = settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
+    if pairs.is_empty() { "default".into() } else { pairs.join(", ") }
+}
+
+/// The result of a search and its confirmation.
+struct Tuning {
+    /// One table row per tested candidate: its settings, its rate and the decision.
+    trials: Vec<Vec<String>>,
+    candidate: Settings,
+    /// The rates of the default and of the candidate in each round of the confirmation.
+    rounds: Vec<(f64, f64)>,
+}
+
+impl Tuning {
+    /// `measure` returns the highest rate that settings sustain in a round, or 0 if they meet the goal at no rate.
+    fn run(knobs: &[Knob], rounds: u32, mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>) -> Result<Tuning, PlanError> {
+        let (default, mut candidate) = (Settings::new(), Settings::new());
+        let mut best = measure(&default, 0)?;
+        if best == 0.0 {
+            return Err(PlanError::Refused("the default settings meet the goal at no rate; relax --goal, or use an idle machine".into()));
+        }
+        let mut trials = vec![vec![label(&default), si(best), String::new()]];
+        for (key, value) in knobs.iter().flat_map(|knob| knob.values.iter().map(|value| (&knob.key, value))) {
+            let mut settings = candidate.clone();
+            settings.insert(key.clone(), value.clone());
+            trials.push(match measure(&settings, 0) {
+                Ok(rate) if rate >= best * GAIN_MIN => {
+                    (best, candidate) = (rate, settings);
+                    vec![label(&candidate), si(rate), "kept".into()]
+                }
+                Ok(rate) => vec![label(&settings), si(rate), String::new()],
+                Err(error @ PlanError::ServerStart(_)) => vec![label(&settings), "-".into(), error.to_string()],
+                Err(error) => return Err(error),
+            });
+        }
+        let mut pairs = Vec::new();
+        for round in (1..=rounds).filter(|_| !candidate.is_empty()) {
+            let sides = if round % 2 == 0 { [&default, &candidate] } else { [&candidate, &default] };
+            let (first, second) = (measure(sides[0], round)?, measure(sides[1], round)?);
+            pairs.push(if round % 2 == 0 { (first, second) } else { (second, first) });
+        }
+        Ok(Tuning { trials, candidate, rounds: pairs })
+    }
+
+    fn ratio(&self) -> Option<Ratio> {
+        // `Ratio` ignores zeros, but a round without any sustained rate must count against its side.
+        Ratio::of(&self.rounds.iter().map(|(default, candidate)| (default.max(1.0), candidate.max(1.0))).collect::<Vec<_>>(), 1)
+    }
+
+    fn winner(&self) -> Option<&Settings> {
+        self.ratio().is_some_and(|ratio| ratio.is_significant() && ratio.middle > 1.0).then_some(&self.candidate)
+    }
+
+    fn verdict(&self) -> String {
+        let Some(Ratio { middle, low, high }) = self.ratio() else { return "Nothing beats the default beyond noise.".into() };
+        let gain = format!("{middle:.2} times the default's rate (95% interval {low:.2} to {high:.2})");
+        match self.winner() {
+            Some(settings) => format!("Best: {}. It sustains {gain}.", label(settings)),
+            None => format!("Nothing beats the default beyond noise. The best candidate, {}, sustains {gain}.", label(&self.candidate)),
+        }
+    }
+
+    fn tables(&self) -> String {
+        let header = |cells: [&str; 3]| vec![cells.map(String::from).to_vec()];
+        let mut text = markdown_table(&[header(["search", "ops/s", ""]), self.trials.clone()].concat());
+        if !self.rounds.is_empty() {
+            let rounds =
+                self.rounds.iter().zip(1..).map(|((default, best), round)| vec![format!("round {round}"), si(*default), si(*best)]);
+            text += "\n";
+            text += &markdown_table(&[header(["confirmation", "default, ops/s", "candidate, ops/s"]), rounds.collect()].concat());
+        }
+        text
+    }
+}
+
+/// Runs the command: prints the report and writes the profile.
+pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
+    let load: &LoadArgs = &options.load;
+    load.reject_run_control("tune").map_err(PlanError::Refused)?;
+    let workload = crate::spec_of(&options.workload, load)?;
+    if options.output.is_dir() || options.output.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()) {
+        return Err(PlanError::Refused(format!("--output {}: expected a file in an existing directory", options.output.display())));
+    }
+    let (bench, live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
+    let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
+    if saturated.ops == 0 {
+        return Err(PlanError::Refused(format!("the workload {} completed no operations, so there is no rate to tune", workload.0)));
+    }
+    let (mut runs, mut invalid_runs) = (0, 0);
+    let measure = |settings: &Settings, round: u32| {
+        let server = bench.start(settings)?;
+        let at_rate = |rate| {
+            let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: load.arrivals };
+            let report = bench.run(&server, &workload, load, Some(schedule))?;
+            (runs, invalid_runs) = (runs + 1, invalid_runs + u32::from(!report.generator.invalid.is_empty()));
+            Ok(report)
+        };
+        // Each round tests different rates. Otherwise a negligible difference could cross the same step every time.
+        let first_rate = saturated.ops_per_s / 2.0 * (1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds));
+        let rate = match knee::find_max(first_rate, &options.goal, at_rate) {
+            Err(PlanError::NoRate { .. }) => 0.0,
+            found => found?.ops_per_s,
+        };
+        live.note(&format!("{}: {} ops/s", label(settings), si(rate)));
+        Ok(rate)
+    };
+    let knobs = if options.knobs.is_empty() { Knob::defaults(bench.cpus) } else { options.knobs.clone() };
+    let tuning = Tuning::run(&knobs, options.rounds, measure)?;
+
+    let goal = format!("Goal: the highest rate of the workload {} with {}.", workload.0, options.goal);
+    let (verdict, machine) = (tuning.verdict(), bench.describe(&saturated));
+    print!("{verdict}\n\n{goal}\n{machine}\n\n{}", tuning.tables());
+    if invalid_runs > 0 {
+        println!(
+            "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a gain. Raise -t or use an idle machine."
+        );
+    }
+    let settings = tuning.winner().map_or(String::new(), profile_text);
+    let file = options.output.display();
+    std::fs::write(&options.output, format!("# Written by falconer-loadgen tune. {goal}\n# {machine}\n# {verdict}\n{settings}"))
+        .map_err(|error| PlanError::Refused(format!("cannot write {file}: {error}")))?;
+    match tuning.winner() {
+        Some(_) => println!("\nWrote {file}. Use it with `falconer serve --profile {file}`."),
+        None => println!("\nWrote {file}, which changes no setting."),
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::XorShiftRng;
+
+    fn knobs() -> Vec<Knob> {
+        ["threads.shards=2,4,8", "threads.pinning=none", "threads.runtime=epoll"].map(|text| Knob::parse(text).unwrap()).to_vec()
+    }
+
+    #[test]
+    fn a_real_gain_is_found_and_confirmed() {
+        let mut rng = XorShiftRng::new(1);
+        let tuning = Tuning::run(&knobs(), 5, |settings, _| {
+            if settings.contains_key("threads.runtime") {
+                return Err(PlanError::ServerStart("unavailable".into()));
+            }
+            let shards = if settings.get("threads.shards") == Some(&4.into()) { 1.5 } else { 1.0 };
+            let pinning = if settings.contains_key("threads.pinning") { 0.8 } else { 1.0 };
+            Ok(1000.0 * shards * pinning * (1.0 + 0.03 * rng.unit()))
+        });
+        let tuning = tuning.unwrap();
+        assert_eq!(label(tuning.winner().unwrap()), "threads.shards = 4");
+        assert!(tuning.tables().contains("unavailable"));
+    }
+
+    #[test]
+    fn noise_is_rarely_reported_as_a_gain() {
+        let mut rng = XorShiftRng::new(1);
+        let mut tune = |_| Tuning::run(&knobs(), 5, |_, _| Ok(1000.0 + 400.0 * rng.unit())).unwrap();
+        let tunings: Vec<Tuning> = (0..400).map(&mut tune).collect();
+        assert!(tunings.iter().filter(|tuning| !tuning.candidate.is_empty()).count() > 200);
+        assert!(tunings.iter().filter(|tuning| tuning.verdict().starts_with("Nothing beats the default")).count() >= 380);
+    }
+
+    #[test]
+    fn an_incorrect_response_ends_the_search() {
+        let measure = |settings: &Settings, _| if settings.is_empty() { Ok(1.0) } else { Err(PlanError::Incorrect("stale".into())) };
+        assert!(matches!(Tuning::run(&knobs(), 5, measure), Err(PlanError::Incorrect(_))));
+    }
+
+    #[test]
+    fn only_existing_settings_are_searched() {
+        assert!(Knob::parse("threads.shard=1").is_err() && Knob::parse("threads.shards").is_err());
+    }
+}
