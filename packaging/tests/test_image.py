@@ -1,0 +1,170 @@
+"""The ZooKeeper-compatible image, used as the official image is."""
+
+import json
+import os
+import subprocess
+
+import pytest
+from containers import ROOT, Container, address, http_get, issue_certificate
+from kazoo.client import KazooClient
+
+SECRET = "0123456789abcdef" * 2
+NAMES = [f"--add-host=zoo{host}:{address(host)}" for host in (1, 2, 3)]
+
+
+def environment(**variables):
+    return [f"--env={name}={value}" for name, value in variables.items()]
+
+
+def mode(container):
+    return container.execute("zkServer.sh", "status").stdout.splitlines()[-1]
+
+
+def test_defaults(tmp_path):
+    volumes = []
+    for name in ("data", "datalog"):
+        (tmp_path / name).mkdir()
+        volumes.append(f"--volume={tmp_path / name}:/{name}")
+    server = Container(1, [*volumes, *environment(ZOO_4LW_COMMANDS_WHITELIST="*")]).wait_until_serving()
+    assert "not pinned" in server.log()
+    assert "Uid:\t1000\t1000" in server.execute("cat", "/proc/1/status").stdout
+    assert (tmp_path / "data/myid").read_text() == "1\n" and list((tmp_path / "datalog").glob("log.*"))
+
+    assert mode(server) == "Mode: standalone"
+    assert server.execute("sh", "-c", "echo ruok | nc -w 2 localhost 2181").stdout == "imok"
+    server.execute("sh", "-c", "nc -z localhost 2181 && curl -fs localhost:8080/commands/ruok && wget -qO- localhost:8080/commands/ruok")
+    assert json.loads(http_get(1, 8080, "/commands/ruok"))["error"] is None
+
+    server.execute("zkCli.sh", "create", "/kept", '{"a":1}')
+    server.stop()
+    server = Container(1, volumes).wait_until_serving()
+    assert server.execute("zkCli.sh", "get", "/kept").stdout == '{"a":1}\n'
+
+
+def test_zkcli():
+    server = Container(1).wait_until_serving()
+    children = "".join(f"create /a/{number}\n" for number in range(12))
+    server.execute("zkCli.sh", "-server", "localhost:2181", "-timeout", "5000", stdin=f"create /a\n{children}quit\n")
+    assert server.execute("zkCli.sh", "create", "-s", "/b", "").stderr == "Created /b0000000001\n"
+    client = Container(2, NAMES, ["zkCli.sh", "-server", "zoo1", "ls", "/"])
+    assert (client.wait(), client.log()) == (0, "[a, b0000000001, zookeeper]\n")
+    assert server.execute("zkCli.sh", "ls", "/a/0").stdout == "[]\n"
+    server.execute("zkCli.sh", "deleteall", "/a")
+    for failing in (["ls", "/a"], ["get", "/a"], ["create", "/a/b"], ["-server"], ["-timeout", "soon"]):
+        done = server.execute("zkCli.sh", *failing, check=False)
+        assert done.returncode != 0 and done.stdout == "" and done.stderr != "", failing
+
+
+def test_variables_become_settings_and_files_win(tmp_path):
+    variables = environment(
+        ZOO_TICK_TIME=500,
+        ZOO_MAX_CLIENT_CNXNS=7,
+        ZOO_SERVERS="server.4=0.0.0.0:2888:3888;2182",
+        ZOO_MY_ID=4,
+        ZOO_CFG_EXTRA="tickTime=700\n  4lw.commands.whitelist=* admin.serverAddress=127.0.0.1",
+        JVMFLAGS="-Xmx1g -Dzookeeper.maxCnxns=99",
+    )
+    server = Container(1, variables).wait_until_serving()
+    settings = server.execute("sh", "-c", "echo conf | nc localhost 2182").stdout.splitlines()
+    assert {"tickTime=700", "maxClientCnxns=7", "serverId=4", "clientPort=2182"} <= set(settings)
+    assert "connections_max = 99" in server.execute("falconer", "serve", "/conf/zoo.cfg", "--check").stdout
+    assert mode(server) == "Mode: standalone" and http_get(1, 8080, "/commands/ruok") is None
+
+    (tmp_path / "zoo.cfg").write_text("dataDir=/data\nclientPort=2183\nclientPortAddress=127.0.0.1\n")
+    flags = [f"--volume={tmp_path}/zoo.cfg:/conf/zoo.cfg:ro", "--read-only", "--user=1000", "--cap-drop=all"]
+    server = Container(2, [*variables, *flags]).wait_until_serving()
+    assert "Client port found: 2183." in server.execute("zkServer.sh", "status").stdout
+    assert http_get(2, 8080, "/commands/ruok") is None, "the admin port is more exposed than the client port"
+
+
+def test_ensemble_with_the_secret_from_each_source(tmp_path):
+    sources = [environment(FALCONER_PEER_SECRET=SECRET)]
+    for permissions in (0o444, 0o400):
+        file = tmp_path / f"secret{permissions}"
+        file.write_text(SECRET + "\n")
+        file.chmod(permissions)
+        os.chown(file, 1000, 1000)
+        sources.append([f"--volume={file}:/run/secrets/peer:ro", *environment(FALCONER_PEER_SECRET_FILE="/run/secrets/peer")])
+    servers = []
+    for own, source in enumerate(sources, 1):
+        lines = " ".join(f"server.{host}={'0.0.0.0' if host == own else f'zoo{host}'}:2888:3888;2181" for host in (1, 2, 3))
+        servers.append(Container(own, [*NAMES, *source, *environment(ZOO_MY_ID=own, ZOO_SERVERS=lines)]))
+    for server in servers:
+        server.wait_until_serving()
+    assert sorted(map(mode, servers)) == ["Mode: follower", "Mode: follower", "Mode: leader"]
+    servers[0].execute("zkCli.sh", "create", "/a", "b")
+    servers[0].stop()
+    servers[2].execute("zkCli.sh", "sync", "/a")
+    assert servers[2].execute("zkCli.sh", "get", "/a").stdout == "b\n"
+    servers[1].stop()
+    servers[2].wait_until(lambda: servers[2].execute("zkServer.sh", "status", check=False).returncode == 1)
+    assert all(SECRET not in server.log() for server in servers)
+
+
+@pytest.mark.parametrize(
+    "variables, message",
+    [
+        ({}, "set FALCONER_PEER_SECRET"),
+        ({"FALCONER_PEER_SECRET": "short"}, "has 5 bytes"),
+        ({"FALCONER_PEER_SECRET_FILE": "/missing"}, "/missing is not a file"),
+        ({"FALCONER_PEER_SECRET": SECRET, "ZOO_TICK_TIME": "soon"}, "tickTime"),
+    ],
+)
+def test_invalid_configuration(variables, message):
+    server = Container(1, environment(ZOO_SERVERS="server.1=zoo1:2888:3888;2181 server.2=zoo2:2888:3888;2181", **variables))
+    assert server.wait() == 2 and message in server.log(), server.log()
+
+
+def test_in_the_background():
+    shell = Container(1, [], ["sleep", "600"])
+    shell.wait_until(lambda: shell.execute("test", "-f", "/data/myid", check=False).returncode == 0)
+    script = "zkServer.sh status; echo $?; zkServer.sh start; zkServer.sh start; zkServer.sh restart; zkCli.sh ls /; zkServer.sh stop"
+    lines = shell.execute("sh", "-c", script).stdout.splitlines()
+    assert lines[1:4] == ["Error contacting service. It is probably not running.", "1", "Starting zookeeper ... STARTED"]
+    assert "already running" in lines[4]
+    assert lines[5:] == [
+        "Stopping zookeeper ... STOPPED",
+        "Starting zookeeper ... STARTED",
+        "[zookeeper]",
+        "Stopping zookeeper ... STOPPED",
+    ]
+
+
+def test_tls_only(tmp_path):
+    issue_certificate(tmp_path / "tls", "localhost")
+    (tmp_path / "tls/store.pem").write_text((tmp_path / "tls/tls.key").read_text() + (tmp_path / "tls/tls.crt").read_text())
+    (tmp_path / "zoo.cfg").write_text("dataDir=/data\nsecureClientPort=2281\n")
+    variables = environment(
+        JVMFLAGS="-Dzookeeper.ssl.keyStore.location=/tls/store.pem -Dzookeeper.ssl.trustStore.location=/tls/ca.crt",
+        CLIENT_JVMFLAGS="-Dzookeeper.client.secure=true",
+    )
+    server = Container(1, [*variables, f"--volume={tmp_path}/tls:/tls", f"--volume={tmp_path}/zoo.cfg:/conf/zoo.cfg"]).wait_until_serving()
+    assert mode(server) == "Mode: standalone"
+    assert server.execute("zkCli.sh", "-server", "localhost:2281", "ls", "/").stdout == "[zookeeper]\n"
+    assert http_get(1, 8080, "/commands/ruok") is None
+
+
+def test_the_seccomp_profile_allows_io_uring():
+    server = Container(1, [f"--security-opt=seccomp={ROOT}/packaging/seccomp.json"]).wait_until_serving()
+    assert "running on epoll" not in server.log() and mode(server) == "Mode: standalone"
+
+
+def test_volumes_of_zookeeper_need_an_import(tmp_path):
+    (tmp_path / "zoo.cfg").write_text(
+        f"dataDir={tmp_path}/data\ndataLogDir={tmp_path}/datalog\nclientPort=2181\nadmin.enableServer=false\n"
+    )
+    main = "org.apache.zookeeper.server.ZooKeeperServerMain"
+    with subprocess.Popen(["java", "-cp", f"{ROOT}/target/zookeeper/jars/*", main, tmp_path / "zoo.cfg"]) as zookeeper:
+        try:
+            client = KazooClient("127.0.0.1:2181", connection_retry={"max_tries": -1, "max_delay": 1})
+            client.start(timeout=120)
+            client.create("/old", b"data")
+            client.stop()
+        finally:
+            zookeeper.terminate()
+    volumes = [f"--volume={tmp_path}/{name}:/{name}" for name in ("data", "datalog")]
+    refused = Container(1, volumes)
+    assert refused.wait() != 0 and "falconer import /conf/zoo.cfg" in refused.log()
+    importer = Container(1, volumes, ["falconer", "import", "/conf/zoo.cfg"])
+    assert importer.wait() == 0, importer.log()
+    assert Container(1, volumes).wait_until_serving().execute("zkCli.sh", "get", "/old").stdout == "data\n"

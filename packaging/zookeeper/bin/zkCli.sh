@@ -1,0 +1,34 @@
+#!/bin/bash
+# Runs one command, or else `falconer shell`, with the options of ZooKeeper's script of this name.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR source=../lib/common.sh
+. "$(dirname "$(realpath "$0")")/../lib/common.sh"
+
+usage="usage: zkCli.sh [-server HOST:PORT,...] [-timeout MILLISECONDS] [-client-configuration FILE] [COMMAND [ARGUMENT...]]"
+options=()
+while [[ ${1:-} = -* ]]; do
+    case $1 in
+        -waitforconnection | -r) shift; continue ;;
+        -server) export FALCONER_SERVER=${2:-} ;;
+        -client-configuration) export FALCONER_CLIENT_CONFIG=${2:-} ;;
+        -timeout)
+            [[ ${2:-} =~ ^[1-9][0-9]*$ ]] || fail "$usage"
+            options=(--timeout $((($2 + 999) / 1000)))
+            ;;
+        *) fail "$usage" ;;
+    esac
+    shift 2 || fail "$usage"
+done
+export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
+
+[[ $# -gt 0 ]] || exec falconer shell "${options[@]}"
+
+# Scripts parse the output of these commands, so it has ZooKeeper's form.
+command=(falconer "$1" "${options[@]}" "${@:2}")
+case $1:$# in
+    ls:2) names=$("${command[@]}") && echo "[${names//$'\n'/, }]" ;;
+    get:2) "${command[@]}" | cat && echo ;;
+    create:*) path=$("${command[@]}") && echo "Created $path" >&2 ;;
+    deleteall:*) "${command[@]}" --yes ;;
+    *) exec "${command[@]}" ;;
+esac

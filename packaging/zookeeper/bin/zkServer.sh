@@ -1,0 +1,123 @@
+#!/bin/bash
+# Starts, stops and queries a Falconer server, with the arguments, output and exit codes of ZooKeeper's script of this name.
+set -euo pipefail
+lib=$(dirname "$(realpath "$0")")/../lib
+# shellcheck source-path=SCRIPTDIR source=../lib/common.sh
+. "$lib/common.sh"
+
+if [[ ${1:-} = --config && $# -ge 2 ]]; then
+    ZOOCFGDIR=$2
+    shift 2
+fi
+action=${1:-}
+config=${2:-${ZOOCFG:-zoo.cfg}}
+[[ $config = */* ]] || config=${ZOOCFGDIR:-/conf}/$config
+serve=(falconer serve "$config" --profile "$lib/defaults.toml")
+
+# Validates the configuration, and sets `settings` to the effective settings in TOML.
+load_settings() {
+    local errors
+    echo "Using config: $config" >&2
+    export_peer_secret
+    settings=$("${serve[@]}" --check 2>/dev/null) && return
+    errors=$("${serve[@]}" --check 2>&1 >/dev/null) || true
+    echo "$errors" >&2
+    [[ $errors != *"no peerSecretFile"* ]] || fail "in a container, set FALCONER_PEER_SECRET to the same random string on every server"
+    exit 2
+}
+
+# setting SECTION KEY: prints an effective setting without its quotes.
+setting() { sed -n "/^\[$1\]$/,/^\[/ s/^$2 = \"\?\([^\"]*\)\"\?$/\1/p" <<<"$settings"; }
+
+is_wildcard() { [[ $1 = 0.0.0.0 || $1 = :: ]]; }
+
+# ZooKeeper's AdminServer listens on all addresses, and HTTP probes depend on that. Falconer's also gives access to the tree, so it gets
+# this default only if the client port is already open on all addresses without TLS.
+open_admin_port() {
+    local profile
+    [[ $(setting client plaintext) = true ]] && is_wildcard "$(setting client address)" || return 0
+    private_file profile "$(cat "$lib/defaults.toml" && printf '[admin]\naddress = "0.0.0.0"')"
+    serve[-1]=$profile
+}
+
+pid_file() { echo "${ZOOPIDFILE:-$(setting data dir)/zookeeper_server.pid}"; }
+
+# Prints the id of the process that `start` created, if it still runs. The file outlives the container, and ids are reused.
+running_pid() {
+    local pid
+    pid=$(cat "$(pid_file)" 2>/dev/null) && [[ $(cat "/proc/$pid/stat" 2>/dev/null) = "$pid (falconer) "[^Z]* ]] && echo "$pid"
+}
+
+start() {
+    local pid output=${ZOO_LOG_DIR:-/logs}/zookeeper-${USER:-}-server-$HOSTNAME.out
+    printf 'Starting zookeeper ... '
+    if pid=$(running_pid); then
+        echo "already running as process $pid."
+        exit 1
+    fi
+    mkdir -p "$(dirname "$(pid_file)")" "${output%/*}"
+    nohup "${serve[@]}" </dev/null >"$output" 2>&1 &
+    echo $! >"$(pid_file)"
+    sleep 1
+    if ! running_pid >/dev/null; then
+        echo "FAILED TO START"
+        cat "$output" >&2
+        exit 1
+    fi
+    echo STARTED
+}
+
+stop() {
+    local pid
+    printf 'Stopping zookeeper ... '
+    if ! pid=$(running_pid); then
+        echo "no zookeeper to stop (no running process in $(pid_file))"
+        return
+    fi
+    kill "$pid"
+    while running_pid >/dev/null; do sleep 0.1; done
+    rm "$(pid_file)"
+    echo STOPPED
+}
+
+# Prints the response to `srvr` on a plaintext port.
+ask_plaintext() { printf srvr | timeout 5 nc "$1" "$2"; }
+
+# Prints the line `Mode:` of the server on a TLS port.
+ask_tls() {
+    export_client_properties "${CLIENT_JVMFLAGS:-}" "${SERVER_JVMFLAGS:-}" "${JVMFLAGS:-}"
+    local address=$1:$2
+    [[ $1 != *:* ]] || address=[$1]:$2
+    falconer status --server "$address" |
+        awk -v address="$address" '$2 == address && $3 ~ /^(standalone|leader|follower|observer|read-only)$/ { print "Mode: " $3 }'
+}
+
+status() {
+    local address port tls=false ask=ask_plaintext mode
+    address=$(setting client address) port=$(setting client port)
+    if [[ $(setting client plaintext) = false ]]; then
+        tls=true ask=ask_tls
+        if [[ $(setting client tls_port) != 0 ]]; then
+            port=$(setting client tls_port) address=$(setting client tls_address)
+        fi
+    fi
+    if [[ -z $address ]] || is_wildcard "$address"; then address=localhost; fi
+    echo "Client port found: $port. Client address: $address. Client SSL: $tls."
+    mode=$("$ask" "$address" "$port" | grep '^Mode: ') || true
+    if [[ -z $mode ]]; then
+        echo "Error contacting service. It is probably not running."
+        exit 1
+    fi
+    echo "$mode"
+}
+
+case $action in
+    start-foreground) load_settings; open_admin_port; exec "${serve[@]}" ;;
+    start) load_settings; open_admin_port; start ;;
+    stop) load_settings; stop ;;
+    restart) load_settings; open_admin_port; stop; start ;;
+    status) load_settings; status ;;
+    version) falconer --version ;;
+    print-cmd) echo "${serve[*]@Q}" ;;
+    *) fail "usage: zkServer.sh [--config DIRECTORY] {start|start-foreground|stop|restart|status|version|print-cmd} [FILE]" ;;
+esac

@@ -1,0 +1,58 @@
+# Functions shared by the scripts in ../bin.
+# shellcheck shell=bash
+
+fail() {
+    echo "${0##*/}: $*" >&2
+    exit 2
+}
+
+# private_file VARIABLE TEXT: stores TEXT in a file that has no name and is inherited by child processes, and sets VARIABLE to a path
+# that opens it. Nothing is left behind, and the root file system may be read-only.
+private_file() {
+    local file descriptor
+    file=$(mktemp -p /dev/shm 2>/dev/null || mktemp) || fail "cannot create a file in /dev/shm or ${TMPDIR:-/tmp}"
+    exec {descriptor}<>"$file"
+    rm "$file"
+    printf '%s\n' "$2" >&"$descriptor"
+    printf -v "$1" /proc/self/fd/%s "$descriptor"
+}
+
+# Passes FALCONER_PEER_SECRET or FALCONER_PEER_SECRET_FILE to child processes as the property `zookeeper.peerSecretFile`.
+export_peer_secret() {
+    local secret=${FALCONER_PEER_SECRET:-} path=${FALCONER_PEER_SECRET_FILE:-} LC_ALL=C
+    [[ -n $secret$path ]] || return 0
+    [[ -z $secret || -z $path ]] || fail "set either FALCONER_PEER_SECRET or FALCONER_PEER_SECRET_FILE, not both"
+    if [[ -n $path ]]; then
+        [[ -f $path && -r $path ]] || fail "FALCONER_PEER_SECRET_FILE: $path is not a file that user $EUID can read"
+        secret=$(<"$path")
+    fi
+    ((${#secret} >= 32)) || fail "the peer secret has ${#secret} bytes but needs at least 32; use \`head -c 32 /dev/urandom | base64\`"
+    # Docker and Kubernetes mount secrets world-readable by default, which the server rejects. Any other file is used in place, so that
+    # the server reloads it.
+    if [[ -z $path || $(stat -L -c %a "$path") != *0 ]]; then
+        private_file path "$secret"
+    fi
+    export JDK_JAVA_OPTIONS="${JDK_JAVA_OPTIONS:-} -Dzookeeper.peerSecretFile=$path"
+    unset FALCONER_PEER_SECRET FALCONER_PEER_SECRET_FILE
+}
+
+# Passes the TLS and SASL properties in the given JVM options to `falconer` client commands, unless these have a configuration file.
+export_client_properties() {
+    local words word properties='' jaas='' section=Client
+    [[ -z ${FALCONER_CLIENT_CONFIG:-} ]] || return 0
+    read -rd '' -a words <<<"$*" || true
+    for word in "${words[@]}"; do
+        case $word in
+            -Djava.security.auth.login.config=*) jaas=${word#*=} ;;
+            -Dzookeeper.sasl.clientconfig=*) section=${word#*=} ;&
+            -Dzookeeper.client.secure=* | -Dzookeeper.ssl.*Store.* | -Dzookeeper.sasl.client=*) properties+=${word#-D}$'\n' ;;
+        esac
+    done
+    # JVMFLAGS often names the server's JAAS file. Without a section for clients, ZooKeeper's client does not use SASL.
+    if [[ -n $jaas ]] && grep -qsE "^[[:space:]]*${section}[[:space:]]*(\{|$)" "$jaas"; then
+        properties+=java.security.auth.login.config=$jaas
+    fi
+    [[ -n $properties ]] || return 0
+    private_file FALCONER_CLIENT_CONFIG "$properties"
+    export FALCONER_CLIENT_CONFIG
+}
