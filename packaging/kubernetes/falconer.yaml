@@ -63,6 +63,10 @@ data:
     address = "0.0.0.0"
     port = 7000
 
+    [threads]
+    # The pod shares the node's CPUs. Use "auto" with the static CPU manager policy.
+    pinning = "none"
+
     [replication]
     peer_secret_file = "/run/falconer/peer.secret"
     # The pod's DNS name may not resolve to its address yet when the server starts.
@@ -138,6 +142,13 @@ spec:
               containerPort: 2888
             - name: metrics
               containerPort: 7000
+          # The port opens after the server has verified its data files. This allows ten minutes for that.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: metrics
+            periodSeconds: 2
+            failureThreshold: 300
           readinessProbe:
             httpGet:
               path: /readyz

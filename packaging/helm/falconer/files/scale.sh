@@ -1,0 +1,34 @@
+# Makes the membership match the release: scale.sh {shrink|match} ID=HOST:PORT:PORT;CLIENTPORT...
+#
+# `shrink` runs before an upgrade and only removes servers, while their pods still contribute to the quorum. `match` runs after it, and
+# also adds the new servers once they have caught up. Both retry until the job's deadline.
+set -uo pipefail
+mode=$1
+shift
+wanted=("$@")
+FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password) || exit
+export FALCONER_AUTH
+
+change_membership() {
+    local config ids id server changes=()
+    config=$(falconer config) || return
+    mapfile -t ids < <(sed -n 's/^server\.\([0-9]*\)=.*/\1/p' <<<"$config")
+    for id in "${ids[@]}"; do
+        ((id <= ${#wanted[@]})) || changes+=("$id")
+    done
+    if [[ $mode = match ]]; then
+        for server in "${wanted[@]}"; do
+            grep -q "^server\.${server%%=*}=.*:participant" <<<"$config" || changes+=("$server")
+        done
+    fi
+    ((${#changes[@]} == 0)) || falconer members replace "${changes[@]}"
+}
+
+# The running servers do not have TLS yet if this upgrade enables it.
+in_plaintext() (
+    [[ ${ALLOW_PLAINTEXT:-} = true ]] && unset FALCONER_TLS_CA FALCONER_TLS_CERT FALCONER_TLS_KEY && "$@"
+)
+
+until change_membership || in_plaintext change_membership; do
+    sleep 2
+done

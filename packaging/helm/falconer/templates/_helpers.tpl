@@ -1,0 +1,158 @@
+{{/* Short enough for the suffixes that the chart and the StatefulSet controller append. */}}
+{{- define "falconer.name" -}}
+{{- $name := contains "falconer" .Release.Name | ternary .Release.Name (printf "%s-falconer" .Release.Name) -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end }}
+
+{{- define "falconer.secretName" -}}
+{{- .Values.existingSecret | default (include "falconer.name" .) -}}
+{{- end }}
+
+{{/* The domain under which each pod has a DNS name. */}}
+{{- define "falconer.domain" -}}
+{{ include "falconer.name" . }}-servers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The DNS names of the servers in the order of their ids, as a JSON array. */}}
+{{- define "falconer.hosts" -}}
+{{- $hosts := list -}}
+{{- range until (int .Values.replicas) -}}
+{{- $hosts = append $hosts (printf "%s-%d.%s" (include "falconer.name" $) (add1 .) (include "falconer.domain" $)) -}}
+{{- end -}}
+{{- toJson $hosts -}}
+{{- end }}
+
+{{- define "falconer.connectString" -}}
+{{ include "falconer.hosts" . | fromJsonArray | join ":2181," }}:2181
+{{- end }}
+
+{{- define "falconer.releaseLabels" -}}
+app.kubernetes.io/name: falconer
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "falconer.serverLabels" -}}
+{{ include "falconer.releaseLabels" . }}
+app.kubernetes.io/component: server
+{{- end }}
+
+{{- define "falconer.labels" -}}
+{{ include "falconer.releaseLabels" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* The configuration without the server list, as TOML. */}}
+{{- define "falconer.settings" -}}
+{{- $fixed := dict
+  "client.port" 2181
+  "data.dir" "/var/lib/falconer"
+  "features.reconfig" true
+  "features.standalone" false
+  "metrics.address" "0.0.0.0"
+  "metrics.port" 7000
+  "replication.listen_on_all_addresses" true
+  "replication.peer_secret_file" "/run/falconer/secret/peer-secret"
+-}}
+{{- range keys .Values.settings -}}
+{{- if or (hasKey $fixed .) (has . (list "server.id" "digest_auth.super_digest")) -}}
+{{- fail (printf "settings: %s cannot be changed, because the chart depends on it" .) -}}
+{{- end -}}
+{{- end -}}
+{{- /* All clients on a node may share one address, and the pod shares the node's CPUs. */ -}}
+{{- $settings := dict "client.address" "0.0.0.0" "client.connections_per_address_max" 0 "threads.pinning" "none" -}}
+{{- if .Values.tls.secretName -}}
+{{- $_ := merge $settings (dict
+  "client.tls_on_port" true
+  "tls.certificate" "/run/falconer/tls/tls.crt"
+  "tls.key" "/run/falconer/tls/tls.key"
+  "tls.trust" "/run/falconer/tls/ca.crt"
+  "tls.clients" .Values.tls.clientAuth
+) -}}
+{{- $_ := set $settings "client.plaintext" .Values.tls.allowPlaintext -}}
+{{- end -}}
+{{- range list $fixed .Values.settings -}}
+{{- range $key, $value := . -}}
+{{- $_ := set $settings $key $value -}}
+{{- end -}}
+{{- end -}}
+{{- range $key, $value := $settings -}}
+{{ $key }} = {{ toRawJson $value }}
+{{ end -}}
+{{- end }}
+
+{{/* The parts of a pod that servers and jobs have in common. */}}
+{{- define "falconer.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {{ toJson .Values.seccompProfile }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector: {{ toJson . }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{- define "falconer.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* Lets `falconer` client commands connect to a TLS port. */}}
+{{- define "falconer.tlsEnv" -}}
+- name: FALCONER_TLS_CA
+  value: /run/falconer/tls/ca.crt
+{{- if ne .Values.tls.clientAuth "none" }}
+- name: FALCONER_TLS_CERT
+  value: /run/falconer/tls/tls.crt
+- name: FALCONER_TLS_KEY
+  value: /run/falconer/tls/tls.key
+{{- end }}
+{{- end }}
+
+{{- define "falconer.secretMounts" -}}
+- name: secret
+  mountPath: /run/falconer/secret
+  readOnly: true
+{{- if .Values.tls.secretName }}
+- name: tls
+  mountPath: /run/falconer/tls
+  readOnly: true
+{{- end }}
+{{- end }}
+
+{{/* The mode is 0440, because the server rejects a world-readable peer secret. */}}
+{{- define "falconer.secretVolumes" -}}
+- name: secret
+  secret:
+    secretName: {{ include "falconer.secretName" . | quote }}
+    defaultMode: 288
+{{- with .Values.tls.secretName }}
+- name: tls
+  secret:
+    secretName: {{ quote . }}
+    defaultMode: 288
+{{- end }}
+{{- end }}

@@ -1,0 +1,136 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "falconer.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "falconer.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ include "falconer.name" . }}-servers
+  replicas: {{ .Values.replicas }}
+  # The pod ordinal is the server id.
+  ordinals:
+    start: 1
+  # Bootstrap needs all servers running. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels:
+      {{- include "falconer.serverLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations:
+        # Excludes the server list, so that scaling restarts no pod.
+        checksum/settings: {{ include "falconer.settings" . | sha256sum | quote }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      {{- include "falconer.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 10
+      {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "falconer.serverLabels" . | fromYaml)) }}
+      {{- if eq .Values.antiAffinity "required" }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            {{- list $term | toYaml | nindent 12 }}
+      {{- else if eq .Values.antiAffinity "preferred" }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            {{- list (dict "weight" 100 "podAffinityTerm" $term) | toYaml | nindent 12 }}
+      {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson . }}
+      {{- end }}
+      containers:
+        - name: falconer
+          {{- include "falconer.container" . | nindent 10 }}
+          command:
+            - bash
+            - -c
+            - |
+              {{- .Files.Get "files/serve.sh" | trim | nindent 14 }}
+            - serve.sh
+          {{- if not (hasKey .Values.settings "threads.shards") }}
+          args: [--shards, $(CPUS)]
+          {{- end }}
+          env:
+            - name: SERVER_ID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            # Rounded up. Without a CPU limit, the server would start a thread for each CPU of the node.
+            - name: CPUS
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.cpu
+                  divisor: "1"
+            - name: DIGEST_ALGORITHM
+              value: {{ get .Values.settings "digest_auth.algorithm" | default "SHA1" | quote }}
+            # For client commands in `kubectl exec`.
+            - name: FALCONER_SERVER
+              value: $(POD_NAME).{{ include "falconer.domain" . }}:2181
+            {{- if .Values.tls.secretName }}
+            {{- include "falconer.tlsEnv" . | nindent 12 }}
+            {{- end }}
+          ports:
+            - name: client
+              containerPort: 2181
+            - name: peer
+              containerPort: 2888
+            - name: metrics
+              containerPort: 7000
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: metrics
+            periodSeconds: 2
+            failureThreshold: {{ div .Values.startupTimeoutSeconds 2 }}
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: metrics
+            periodSeconds: 2
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: metrics
+            periodSeconds: 10
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/falconer
+            - name: settings
+              mountPath: /etc/falconer
+              readOnly: true
+            {{- include "falconer.secretMounts" . | nindent 12 }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: settings
+          configMap:
+            name: {{ include "falconer.name" . }}
+        {{- include "falconer.secretVolumes" . | nindent 8 }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClassName }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size | quote }}

@@ -1,0 +1,80 @@
+# Number of servers, all of which vote. Change it with `helm upgrade`, never with `kubectl scale`.
+replicas: 3
+
+# The image with a shell: `docker build -f packaging/Containerfile --target zookeeper`.
+image:
+  repository: falconer
+  tag: zookeeper
+  pullPolicy: IfNotPresent
+  # Names of image pull secrets.
+  pullSecrets: []
+
+# Server settings by their dotted names, such as `log.format: json`. They override the chart's own. A change restarts the pods.
+settings: {}
+
+# A Secret with the keys `peer-secret` (at least 32 bytes) and `super-password`. If empty, the chart generates one. Tools that render
+# the chart without access to the cluster, such as Argo CD, need this, because they would generate new values every time.
+existingSecret: ""
+
+tls:
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. If set, the client port requires TLS.
+  secretName: ""
+  # Whether clients must present a certificate: need, want or none.
+  clientAuth: need
+  # Also accept clients without TLS, while they migrate.
+  allowPlaintext: false
+
+# The jobs that change the membership when `replicas` changes.
+scaling:
+  enabled: true
+  # Includes the time that new servers need to fetch the data. Helm's --timeout must be longer.
+  timeoutSeconds: 240
+
+persistence:
+  size: 20Gi
+  # If empty, the cluster's default class.
+  storageClassName: ""
+
+# The server starts one thread per requested CPU, and lets nodes and sessions use three quarters of the memory limit.
+resources:
+  requests:
+    cpu: "1"
+    memory: 2Gi
+  limits:
+    memory: 2Gi
+
+# Time that a starting server may take to verify its data files.
+startupTimeoutSeconds: 600
+
+podDisruptionBudget:
+  enabled: true
+
+# Needs the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# RuntimeDefault forbids io_uring, so the servers use epoll. To allow it, install packaging/seccomp.json on every node and set
+# `type: Localhost` and `localhostProfile`.
+seccompProfile:
+  type: RuntimeDefault
+
+# Whether each server needs a node of its own: required, preferred or none.
+antiAffinity: required
+
+clusterDomain: cluster.local
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+
+# For further files that `settings` names, such as a JAAS file or a keytab.
+extraVolumes: []
+extraVolumeMounts: []
