@@ -8,6 +8,7 @@ pub mod archived;
 pub mod batch;
 pub mod code;
 pub mod create_mode;
+pub mod feed;
 mod framing;
 pub mod jute;
 pub mod limits;
