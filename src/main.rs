@@ -55,6 +55,7 @@ fn serve(arguments: &Serve) -> ExitCode {
         return Exit::Usage.into();
     }
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "starting");
     let running = loaded.config.clone();
     let reload = || match arguments.load() {
         Ok(loaded) => {

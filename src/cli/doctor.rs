@@ -92,7 +92,7 @@ fn kernel_file(path: &str) -> Option<String> {
 
 fn check_machine() -> Vec<DoctorFinding> {
     let (topology, defaults) = (CpuTopology::of_this_machine(), Config::default());
-    let placements = ThreadPlacement::on(&topology, &defaults.threads, defaults.server.id);
+    let placements = ThreadPlacement::of(&topology, &defaults);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {

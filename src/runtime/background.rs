@@ -1,4 +1,4 @@
-//! Threads for blocking work: one per lane of `server::work`, and one per shard for long reads.
+//! Threads for blocking work: one per lane of `pipeline::work`, and one per shard for long reads.
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
@@ -11,18 +11,28 @@ use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use std::sync::{Arc, mpsc};
 use std::thread;
+use std::time::{Duration, Instant};
+
+/// A busy thread returns its empty pages to the system at most this often, and an idle one after this long.
+const RELEASE_EVERY: Duration = Duration::from_millis(100);
 
 /// Sends tasks to the lane threads, which exit when this is dropped.
 pub struct BackgroundThreads {
     /// Indexed by lane.
     threads: [mpsc::Sender<BackgroundTask>; TaskLane::ALL.len()],
+    has_apply_stage: bool,
 }
 
 impl BackgroundThreads {
-    /// Starts the threads.
-    pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>) -> std::io::Result<BackgroundThreads> {
-        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, disk.clone(), server.clone()));
-        Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?] })
+    /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree lane.
+    pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>, apply: Option<Option<usize>>) -> std::io::Result<BackgroundThreads> {
+        let cpu = |lane| apply.flatten().filter(|_| lane == TaskLane::Tree);
+        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, cpu(lane), disk.clone(), server.clone()));
+        Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], has_apply_stage: apply.is_some() })
+    }
+
+    pub fn has_apply_stage(&self) -> bool {
+        self.has_apply_stage
     }
 
     pub fn send(&self, task: BackgroundTask) {
@@ -41,12 +51,24 @@ pub fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mps
     Ok(sender)
 }
 
-fn spawn(lane: TaskLane, disk: Arc<FileDisk>, server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
+fn spawn(
+    lane: TaskLane,
+    cpu: Option<usize>,
+    disk: Arc<FileDisk>,
+    server: Arc<ServerShared>,
+) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
     let (sender, tasks) = mpsc::channel();
     thread::Builder::new().name(lane.name().into()).spawn(move || {
+        if let Some(Err(error)) = cpu.map(|cpu| sys::stay_on(&[cpu])) {
+            tracing::warn!(thread = lane.name(), %error, "cannot pin thread");
+        }
         let mut worker = LaneWorker::new(disk);
-        for task in tasks {
-            server.post_pipeline(PipelineMessage::Done(worker.run(task).unwrap_or_else(|unreliable| die(&unreliable))));
+        while let Ok(first) = tasks.recv() {
+            let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
+            while let Some(task) = next {
+                server.post_pipeline(PipelineMessage::Done(worker.run(task).unwrap_or_else(|unreliable| die(&unreliable))));
+                next = release_at.checked_duration_since(Instant::now()).and_then(|left| tasks.recv_timeout(left).ok());
+            }
             sys::release_own_pages();
         }
     })?;

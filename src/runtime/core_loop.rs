@@ -2,19 +2,21 @@
 //!
 //! ```text
 //! reap completions -> publish finished log writes -> apply published batches -> execute received requests
-//!   -> order requests, start the next log write -> send responses -> announce sleep, check again -> submit and wait
+//!   -> order requests, start the next log write -> send responses -> poll -> announce sleep, check again -> submit and wait
 //! ```
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
+use crate::config::TuningConfig;
 use crate::control::{CoreMessage, ServerShared};
 use crate::os::sys;
 use crate::pipeline::PipelineDriver;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
 use crate::shard::ShardDriver;
+use crate::wake_window::WakeWindow;
 use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Upper bound on a sleep, so that a lost wake-up causes a delay and not a hang.
 const SLEEP_MS_MAX: u64 = 500;
@@ -30,14 +32,37 @@ pub struct CoreLoop {
     shard: ShardDriver,
     pipeline: Option<PipelineDriver>,
     events: Vec<IoEvent>,
+    /// Number of completions in the last iteration.
+    handled: usize,
+    poll_for: Duration,
+    wake_window: WakeWindow,
     exiting: bool,
     next_release_ms: u64,
 }
 
 impl CoreLoop {
     /// `pipeline` is `Some` on exactly one core.
-    pub fn new(server: Arc<ServerShared>, core: usize, ring: IoRing, shard: ShardDriver, pipeline: Option<PipelineDriver>) -> CoreLoop {
-        CoreLoop { server, core, ring, shard, pipeline, events: Vec::with_capacity(EVENTS_MAX), exiting: false, next_release_ms: 0 }
+    pub fn new(
+        server: Arc<ServerShared>,
+        core: usize,
+        ring: IoRing,
+        shard: ShardDriver,
+        pipeline: Option<PipelineDriver>,
+        tuning: &TuningConfig,
+    ) -> CoreLoop {
+        CoreLoop {
+            server,
+            core,
+            ring,
+            shard,
+            pipeline,
+            events: Vec::with_capacity(EVENTS_MAX),
+            handled: 0,
+            poll_for: Duration::from_micros(tuning.poll_us.into()),
+            wake_window: WakeWindow::from_micros(tuning.wake_window_us),
+            exiting: false,
+            next_release_ms: 0,
+        }
     }
 
     /// Runs until [`CoreMessage::Exit`], then submits pending sends to the kernel.
@@ -51,12 +76,13 @@ impl CoreLoop {
             self.sleep(now);
         }
         self.run_iteration();
-        self.enter(None);
+        self.submit();
     }
 
     fn run_iteration(&mut self) -> ClockReading {
         let CoreLoop { ring, shard, pipeline, events, .. } = self;
         ring.reap(events).expect("cannot reap I/O completions");
+        self.handled = events.len();
         let now = self.server.now();
         self.server.cores[self.core].turned(now);
         if let Some(pipeline) = pipeline {
@@ -123,20 +149,44 @@ impl CoreLoop {
 
     /// Waits for work. A thread that publishes for this core after the announcement wakes it.
     fn sleep(&mut self, now: ClockReading) {
-        let sleep = &self.server.cores[self.core].sleep;
         let pipeline_ms = self.pipeline.as_ref().map_or(u64::MAX, |pipeline| pipeline.idle_ms(now));
-        let idle_ms = self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX);
-        if idle_ms == 0 {
-            return self.enter(None);
+        let idle = Duration::from_millis(self.shard.idle_ms(now).min(pipeline_ms).min(SLEEP_MS_MAX));
+        let idle = self.pipeline.as_ref().and_then(|pipeline| pipeline.commit_window_left(now)).map_or(idle, |left| left.min(idle));
+        if idle.is_zero() {
+            return self.submit();
         }
-        sleep.announce();
-        let news = self.shard.has_news() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_news);
-        let wait = (!news).then(|| Duration::from_millis(idle_ms));
-        self.enter(wait);
+        let polled = self.poll_for.min(idle);
+        if !polled.is_zero() && (self.poll(polled) || polled == idle) {
+            return;
+        }
+        self.server.cores[self.core].sleep.announce();
+        if self.has_news() {
+            self.submit();
+        } else {
+            let (completions, wait) = self.wake_window.plan(self.handled, idle - polled);
+            self.ring.wait_for(completions, wait).expect("cannot submit to the I/O ring");
+        }
         self.server.cores[self.core].sleep.awake();
     }
 
-    fn enter(&mut self, wait: Option<Duration>) {
-        self.ring.enter(wait).expect("cannot submit to the I/O ring");
+    /// Spins until there is work or `limit` has passed, and returns whether there is work. Other threads need not wake this one meanwhile.
+    fn poll(&mut self, limit: Duration) -> bool {
+        let end = Instant::now() + limit;
+        loop {
+            self.submit();
+            let has_work = self.ring.has_completions() || self.has_news();
+            if has_work || Instant::now() >= end {
+                return has_work;
+            }
+            std::hint::spin_loop();
+        }
+    }
+
+    fn has_news(&self) -> bool {
+        self.shard.has_news() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_news)
+    }
+
+    fn submit(&mut self) {
+        self.ring.enter(None).expect("cannot submit to the I/O ring");
     }
 }

@@ -17,7 +17,7 @@ use crate::settings::{log_config, sequencer_config, shard_config, tick_ms};
 use crate::shard::{ShardChannels, ShardDriver};
 use falconer_core::log::Journal;
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::pipeline::{self, AppliedTree, PipelineConfig, load_state};
+use falconer_core::pipeline::{self, AppliedTree, ApplyStageConfig, PipelineConfig, load_state};
 use falconer_core::sequencer::Sequencer;
 use falconer_core::shard::{Shard, ShardConfig};
 use falconer_core::tree::TreeView;
@@ -120,6 +120,12 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let (server, core) = (seed.links.server.clone(), seed.links.core);
     let ring = IoRing::new(seed.host, server.cores[core].bell.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
+    if let busy_poll_us @ 1.. = seed.config.tuning.napi_busy_poll_us
+        && let Err(error) = ring.enable_napi(busy_poll_us)
+        && core == 0
+    {
+        tracing::warn!(%error, "tuning.napi_busy_poll_us has no effect: it needs io_uring on Linux 6.9 or newer");
+    }
     let CoreThreadArgs { links, ends, first_view, head_start, disk, recovered, config, progress, .. } = seed;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
@@ -147,7 +153,12 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
         let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
-        Ok(PipelineDriver::new(ends, pipeline::Pipeline::new(pipeline_config, tree, node, journal), (boot, id), alone))
+        let mut pipeline = pipeline::Pipeline::new(pipeline_config, tree, node, journal);
+        pipeline.set_commit_window(config.tuning.commit_window_us.into());
+        if ends.background.has_apply_stage() {
+            pipeline.enable_apply_stage(ApplyStageConfig::default());
+        }
+        Ok(PipelineDriver::new(ends, pipeline, (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else { return Ok(None) };
@@ -155,7 +166,7 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let mut replica = Shard::new(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view);
     replica.set_restore_enabled(config.admin.restore_enabled);
     let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
-    Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline)))
+    Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline, &config.tuning)))
 }
 
 /// Builds ZAB's initial state from stable storage. Batches not known to be committed are published once an epoch is established.

@@ -48,6 +48,7 @@ mod shields;
 mod sockets;
 mod start;
 pub mod survey;
+mod wake_window;
 
 pub use lifecycle::StartError;
 pub use os::sys::{

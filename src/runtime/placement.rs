@@ -1,28 +1,49 @@
 //! Chooses the number of threads and their CPUs.
 //!
-//! By default there is one pinned thread per usable CPU, up to [`SHARDS_BY_DEFAULT_MAX`] shards plus the pipeline. CPUs are assigned in the
+//! By default there is one pinned thread per usable CPU, up to [`SHARDS_BY_DEFAULT_MAX`] shards plus the pipeline and the apply stage.
+//! CPUs are assigned in the
 //! order of [`CpuTopology::best_first`], and the pipeline gets the best. Under a CPU quota the thread count follows the quota and threads are
 //! not pinned, because other containers share the CPUs. No thread is pinned if there are more threads than CPUs.
 
-use crate::config::{Pinning, ThreadsConfig};
+use crate::config::{Config, Pinning, PipelinePlacement, ThreadsConfig};
 use crate::os::topology::{CpuTopology, counted, cpu_list};
 use std::fmt;
 
 /// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card can carry.
 const SHARDS_BY_DEFAULT_MAX: usize = 16;
 
+/// With fewer shards, the apply stage would take a larger share of the cores than writes need.
+const SHARDS_BESIDE_APPLY_MIN: usize = 6;
+
 /// The number of shards and the CPU of each thread.
 pub struct ThreadPlacement {
     /// Number of cores that serve clients. A dedicated pipeline core comes after them.
     pub shards: usize,
     cores: Vec<Option<usize>>,
+    /// `Some` if the apply stage has its own thread, with its CPU if it is pinned.
+    pub(crate) apply: Option<Option<usize>>,
 }
 
 impl ThreadPlacement {
-    /// Places the threads of the server with id `server` on `machine`.
+    /// Places all threads of a server on `machine`.
+    pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
+        ThreadPlacement::with_apply(machine, &config.threads, config.tuning.apply, config.server.id)
+    }
+
+    /// Places the shards and the pipeline of the server with id `server` on `machine`, without an apply stage.
     pub fn on(machine: &CpuTopology, threads: &ThreadsConfig, server: u16) -> ThreadPlacement {
+        ThreadPlacement::with_apply(machine, threads, PipelinePlacement::Shared, server)
+    }
+
+    fn with_apply(machine: &CpuTopology, threads: &ThreadsConfig, apply: PipelinePlacement, server: u16) -> ThreadPlacement {
         let usable = if let Pinning::Cpus(cpus) = &threads.pinning { cpus.len() } else { machine.cpus.len().min(machine.time) };
-        let extra = usize::from(threads.is_dedicated(usable));
+        let has_pipeline = threads.is_dedicated(usable);
+        let spare = usable.saturating_sub(2);
+        let has_apply = match apply {
+            PipelinePlacement::Auto => has_pipeline && (SHARDS_BESIDE_APPLY_MIN..=spare).contains(&threads.shards.unwrap_or(spare)),
+            other => other == PipelinePlacement::Dedicated,
+        };
+        let extra = usize::from(has_pipeline) + usize::from(has_apply);
         let shards = threads.shards.unwrap_or(usable.saturating_sub(extra).clamp(1, SHARDS_BY_DEFAULT_MAX));
         let count = shards + extra;
         let cpus: Vec<usize> = match &threads.pinning {
@@ -35,8 +56,9 @@ impl ThreadPlacement {
                 cpus
             }
         };
-        let cores = (0..count).map(|core| if cpus.len() >= count { Some(cpus[core]) } else { None }).collect();
-        ThreadPlacement { shards, cores }
+        let mut cores: Vec<_> = (0..count).map(|core| if cpus.len() >= count { Some(cpus[core]) } else { None }).collect();
+        let apply = cores.pop_if(|_| has_apply);
+        ThreadPlacement { shards, cores, apply }
     }
 
     /// Returns the CPU of each thread, or `None` for a thread that is not pinned.
@@ -55,19 +77,22 @@ impl fmt::Display for ThreadPlacement {
         let shards = counted(self.shards, "shard");
         let pipeline = if self.dedicated() { "has a dedicated thread" } else { "shares the first shard's thread" };
         match self.cores.iter().copied().collect::<Option<Vec<usize>>>() {
-            None => write!(f, "{shards}, not pinned; the pipeline {pipeline}"),
+            None => write!(f, "{shards}, not pinned; the pipeline {pipeline}")?,
             Some(cpus) => {
                 write!(f, "{shards} on {}; the pipeline {pipeline}", cpu_list(&cpus[..self.shards]))?;
-                cpus.get(self.shards).map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))
+                cpus.get(self.shards).map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
             }
         }
+        let Some(cpu) = self.apply else { return Ok(()) };
+        write!(f, "; the apply stage has a dedicated thread")?;
+        cpu.map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{IoRuntime, PipelinePlacement};
+    use crate::config::IoRuntime;
     use crate::os::topology::tests::machine;
 
     fn threads(shards: Option<usize>, pinning: Pinning, pipeline: PipelinePlacement) -> ThreadsConfig {
@@ -93,6 +118,23 @@ mod tests {
         assert_eq!(on(4, 4, None).to_string(), "3 shards on CPUs 1-3; the pipeline has a dedicated thread on CPU 0");
         assert_eq!(on(64, 128, None).to_string(), "16 shards on CPUs 1-16; the pipeline has a dedicated thread on CPU 0");
         assert_eq!([1, 2, 3, 7, 8].map(|shards| on(8, 8, Some(shards)).dedicated()), [false, false, true, true, false]);
+    }
+
+    #[test]
+    fn from_eight_cores_on_the_apply_stage_has_one() {
+        let on = |cores, shards, apply| {
+            ThreadPlacement::with_apply(&machine(1, cores, cores), &threads(shards, Pinning::Auto, PipelinePlacement::Auto), apply, 0)
+        };
+        assert_eq!(
+            on(8, None, PipelinePlacement::Auto).to_string(),
+            "6 shards on CPUs 2-7; the pipeline has a dedicated thread on CPU 0; the apply stage has a dedicated thread on CPU 1"
+        );
+        assert_eq!(
+            [(7, None), (8, Some(5)), (8, Some(7))].map(|(cores, shards)| on(cores, shards, PipelinePlacement::Auto).apply),
+            [None; 3]
+        );
+        let crowded = on(2, Some(2), PipelinePlacement::Dedicated);
+        assert_eq!((crowded.cores(), crowded.apply), (&[None; 2][..], Some(None)));
     }
 
     #[test]

@@ -235,6 +235,27 @@ impl IoRing {
         on!(self, host => host.enter(wait))
     }
 
+    /// Like [`IoRing::enter`], but io_uring blocks until `completions` operations have completed.
+    pub(crate) fn wait_for(&mut self, completions: usize, wait: Duration) -> io::Result<()> {
+        match self {
+            IoRing::Uring(ring) => ring.enter_for(completions, Some(wait)),
+            IoRing::Epoll(ring) => ring.enter(Some(wait)),
+        }
+    }
+
+    /// Returns whether the last [`IoRing::enter`] left work for [`IoRing::reap`].
+    pub(crate) fn has_completions(&mut self) -> bool {
+        on!(self, host => host.has_completions())
+    }
+
+    /// Makes the kernel poll the receive queues of this ring's sockets for up to `busy_poll_us` before a wait sleeps.
+    pub(crate) fn enable_napi(&self, busy_poll_us: u32) -> io::Result<()> {
+        match self {
+            IoRing::Uring(ring) => ring.enable_napi(busy_poll_us),
+            IoRing::Epoll(_) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
     /// Collects up to [`EVENTS_MAX`] completions.
     pub fn reap(&mut self, events: &mut Vec<IoEvent>) -> io::Result<()> {
         on!(self, host => host.reap(events))

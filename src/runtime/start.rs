@@ -92,7 +92,7 @@ fn run(
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
     memory::release_regularly()?;
-    let placements = ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, config.server.id);
+    let placements = ThreadPlacement::of(&CpuTopology::of_this_machine(), &config);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }
@@ -177,7 +177,7 @@ impl RunningServer {
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
         let progress = Arc::new(progress);
-        let background = BackgroundThreads::start(&disk, &server)?;
+        let background = BackgroundThreads::start(&disk, &server, placements.apply)?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
         let standing = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };

@@ -29,6 +29,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("SyncWithoutQuorum", "sync completes without a leadership check"),
     ("ProposesBeforeApplied", "proposes before its tree has caught up"),
     ("PreparesAgainstStateAlone", "validates against the applied tree and ignores proposed changes"),
+    ("ForgetsUnappliedCommits", "validation ignores committed changes that the apply stage has not applied yet"),
     ("TakesCommitForDivergedLog", "takes the leader's commit for its own diverged log"),
     ("ForgetsRequestsUnderWay", "requests in flight are forgotten with the leader, their connections stay"),
     ("SyncAnsweredLate", "a sync's response is sent after later transactions"),

@@ -13,13 +13,14 @@ use falconer_core::log::{Journal, LogConfig, LogWriteBuffer, LogWriteId};
 use falconer_core::peer::{PeerAddress, Roster};
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
-    AppliedTree, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage,
-    load_state,
+    AppliedTree, ApplyStageConfig, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect,
+    PipelineInputs, ShardMessage, load_state,
 };
 use falconer_core::prepare::PrepareConfig;
 use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, Sequencer, SequencerConfig, SequencerQueueLimits};
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
+use falconer_core::testing::random::SimRng;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_core::zab::positions::Positions;
@@ -268,6 +269,7 @@ impl SimProcess {
             outs: Vec::new(),
             stops: false,
         };
+        tune(&mut process.pipeline, settings);
         process.pipeline.begin(now);
         process.carry_out();
         Ok(process)
@@ -479,6 +481,17 @@ fn auth_config() -> AuthConfig {
 fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
     let (server, cores, alone) = (settings.server, settings.shards, settings.members.is_none());
     PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED, large_step_nodes: settings.offloads.then_some(1) }
+}
+
+/// Enables the apply stage on one server in three, and the group-commit window on one in five.
+fn tune(pipeline: &mut Pipeline, settings: &ProcessSettings) {
+    let mut dice = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
+    if dice.chance(33) {
+        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + dice.below(400) as usize, backlog_bytes_max: 4 << 10 });
+    }
+    if dice.chance(20) {
+        pipeline.set_commit_window(1000);
+    }
 }
 
 fn log_config(settings: &ProcessSettings) -> LogConfig {

@@ -712,7 +712,8 @@ mod tests {
     use crate::plan::WorkloadFocus;
 
     /// Rare code paths that the test's seeds must reach.
-    const RARE: [&str; 28] = [
+    const RARE: &[&str] = &[
+        "apply stage returns the tree",
         "batch replicated before the leader logs it",
         "clients of a deposed leader wait for the next leader",
         "committed batch held for earlier responses",
@@ -743,7 +744,7 @@ mod tests {
         "tree replaced",
     ];
     /// Code paths that need more seeds than the test has time for.
-    const RAREST: [&str; 24] = [
+    const RAREST: &[&str] = &[
         "log repair abandoned",
         "committed batches held during a tree replacement",
         "corrupt files quarantined at startup",
@@ -760,6 +761,7 @@ mod tests {
         "newest copy elected by all voters",
         "observer times out its relay",
         "peer snapshot preempts a tree replacement",
+        "staged batch discarded for a peer snapshot",
         "promoted observer recalled from its relay",
         "reconfiguration blocked by lost disks",
         "requests in flight abandoned because the same server leads again",
@@ -777,7 +779,7 @@ mod tests {
         (160..220).for_each(|seed| total.add(&run(SimPlan::of_seed(seed)).tally));
         assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
         let hits = falconer_wire::marks::take_hits();
-        let missed: Vec<&str> = RARE.into_iter().filter(|name| !hits.contains_key(name)).collect();
+        let missed: Vec<&str> = RARE.iter().copied().filter(|name| !hits.contains_key(name)).collect();
         let unlisted: Vec<&&str> = hits.keys().filter(|name| !RARE.contains(name) && !RAREST.contains(name)).collect();
         assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
     }

@@ -45,6 +45,9 @@ impl ValidationTask {
 impl Pipeline {
     /// Validates the sequencer's pending large request, if any.
     pub(super) fn check_long_request(&mut self) {
+        if self.config.large_step_nodes.is_some() && self.node.has_queued_check() {
+            self.recall_state();
+        }
         if self.is_busy() {
             return;
         }
@@ -53,7 +56,7 @@ impl Pipeline {
             self.effects
                 .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(ValidationTask { state: self.tree.lend(), check }))));
         } else {
-            self.node.checked(check.run(self.tree.state()));
+            self.node.checked(check.run(self.tree.view()));
         }
     }
 
@@ -65,7 +68,10 @@ impl Pipeline {
 
     /// Applies a committed batch and publishes it to the shards, now or when a background thread finishes.
     pub(super) fn publish(&mut self, batch: Arc<Batch>, times: Option<BatchTimes>) {
-        if self.is_busy() || !self.unapplied.is_empty() {
+        if self.try_stage(&batch, times) {
+            return;
+        }
+        if self.tree.is_lent() || !self.unapplied.is_empty() {
             self.unapplied.push_back(batch);
         } else if batch.replaces_tree() {
             self.begin_replacement(batch);
@@ -85,12 +91,13 @@ impl Pipeline {
             .shard_messages
             .iter()
             .filter_map(|message| if let ShardMessage::Batch(committed) = message { committed.batch() } else { None });
-        applied.chain(&self.unapplied)
+        applied.chain(self.apply_stage.in_flight()).chain(&self.unapplied)
     }
 
-    /// Returns whether a background thread has the `TreeState`. If so, iterations do nothing until [`Pipeline::done`] brings it back.
+    /// Returns whether the pipeline waits for the background thread that has the `TreeState`. If so, iterations do nothing until the next
+    /// [`Pipeline::done`].
     pub fn is_busy(&self) -> bool {
-        self.tree.is_lent()
+        self.tree.is_lent() && !self.apply_stage.overlaps()
     }
 
     /// Handles a large batch that a background thread has applied.
@@ -110,7 +117,7 @@ impl Pipeline {
         self.publish_unapplied();
     }
 
-    fn publish_unapplied(&mut self) {
+    pub(super) fn publish_unapplied(&mut self) {
         std::mem::take(&mut self.unapplied).into_iter().for_each(|batch| self.publish(batch, None));
     }
 }

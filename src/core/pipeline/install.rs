@@ -32,6 +32,8 @@ impl Pipeline {
             falconer_wire::mark!("peer snapshot preempts a tree replacement");
             self.unapplied.clear();
         }
+        self.recall_state();
+        self.apply_stage.abandon();
         self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });
         self.effects.push_back(PipelineEffect::TellAll(CoreControl::Evict));
         let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);

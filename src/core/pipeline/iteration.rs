@@ -5,6 +5,8 @@
 //! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
 //! published. After each call the host executes the effects and delivers the shard messages.
 
+use super::apply_stage::ApplyStage;
+use super::commit_window::CommitWindow;
 use super::install::SnapshotInstall;
 use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
@@ -68,8 +70,10 @@ pub struct Pipeline {
     pub(super) installing: Option<SnapshotInstall>,
     /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
+    pub(super) apply_stage: ApplyStage,
+    commit_window: CommitWindow,
     timeline: BatchTimeline,
-    next_tick_ms: u64,
+    pub(super) next_tick_ms: u64,
     /// The applied zxid at the last tick.
     compacted_at: Zxid,
     /// Every core has its view of the tree.
@@ -91,12 +95,19 @@ impl Pipeline {
             writing: None,
             installing: None,
             unapplied: VecDeque::new(),
+            apply_stage: ApplyStage::default(),
+            commit_window: CommitWindow::default(),
             timeline: BatchTimeline::default(),
             next_tick_ms: 0,
             compacted_at: Zxid::ZERO,
             begun: false,
             stage: ShutdownStage::Running,
         }
+    }
+
+    /// Lets a small batch wait up to `limit_us` for more transactions.
+    pub fn set_commit_window(&mut self, limit_us: u64) {
+        self.commit_window = CommitWindow::new(limit_us);
     }
 
     pub fn tree(&self) -> &AppliedTree {
@@ -177,7 +188,7 @@ impl Pipeline {
         if self.is_busy() {
             return;
         }
-        self.node.applied(self.tree.state(), now.ms, now.wall_ms);
+        self.node.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
         self.take_peer_events(arrivals, now);
         self.advance_shutdown(now);
         if self.stage != ShutdownStage::Leaving {
@@ -186,6 +197,7 @@ impl Pipeline {
         self.tick(now);
         self.drain_effects(now);
         self.check_long_request();
+        self.node.hold_open_batch(self.commit_window.holds(self.node.open_txns(), now.us));
         self.append(now);
         self.node.flush(now.ms);
         self.drain_effects(now);
@@ -200,7 +212,7 @@ impl Pipeline {
                 PeerEvent::Up { peer, version } => self.node.peer_up(peer, version, now.ms),
                 PeerEvent::Down { peer, .. } => self.node.peer_down(peer, now.ms),
                 PeerEvent::Message { peer, frame } => {
-                    let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.state(), now.ms, now.wall_ms);
+                    let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.view(), now.ms, now.wall_ms);
                     if taken.is_none() {
                         arrivals.refuse(peer, "received a malformed message");
                     }
@@ -223,7 +235,7 @@ impl Pipeline {
             if !node.admits() {
                 return;
             }
-            if let Some(mut prefetch) = tree.state().prefetch().filter(|_| node.proposes()) {
+            if let Some(mut prefetch) = tree.view().prefetch().filter(|_| node.proposes()) {
                 arrivals.peek(shard, REQUESTS_PER_ITERATION, |record| {
                     if let ToSequencer::Submit(submit) = ToSequencer::decode(record)
                         && let Some(path) = leading_path(submit.opcode, submit.body)
@@ -233,7 +245,7 @@ impl Pipeline {
                 });
             }
             arrivals.requests(shard, REQUESTS_PER_ITERATION, |record| {
-                node.up(shard as u16, ToSequencer::decode(record), tree.state(), now.ms, now.wall_ms);
+                node.up(shard as u16, ToSequencer::decode(record), tree.view(), now.ms, now.wall_ms);
                 node.admits()
             });
         }
@@ -249,8 +261,9 @@ impl Pipeline {
         let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = now.ms + self.config.tick_ms;
-            self.node.tick(self.tree.state(), now.ms, now.wall_ms);
-            if self.installing.is_none() && self.shard_messages.is_empty() {
+            self.node.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
+            self.tick_stage(self.node.is_reaping_due(now.ms));
+            if self.installing.is_none() && self.shard_messages.is_empty() && !self.tree.is_lent() {
                 self.compact(now);
             }
         }
@@ -301,7 +314,9 @@ impl Pipeline {
         // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.node.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
-        let has_come = self.tree.position().zxid >= from_zxid && from_zxid > floor;
+        // Under load the apply stage never catches up with the log.
+        let applied = self.tree.position().zxid;
+        let has_come = (applied >= from_zxid || self.apply_stage.is_applying()) && from_zxid.min(applied) > floor;
         if self.stage == ShutdownStage::Running && has_come && self.node.serves() && self.journal.wants_snapshot() {
             self.begin_snapshot(now);
         }
@@ -355,6 +370,7 @@ impl Pipeline {
         match effect {
             SequencerEffect::Publish(batch) => {
                 assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
+                self.commit_window.on_commit(batch.txns().len(), self.node.open_txns());
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
@@ -436,6 +452,7 @@ impl Pipeline {
             }
             TaskResult::Loaded(state) => self.on_loaded(state),
             TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
+            TaskResult::Staged(result) => self.on_staged(result),
             TaskResult::Checked(done) => self.on_validated(done.0, done.1),
             TaskResult::Replaced(made) => self.on_replaced(made),
             TaskResult::Fed { token, batches } => self.node.fed(token, batches, now.ms),
@@ -452,6 +469,11 @@ impl Pipeline {
 
     // ---- deadlines
 
+    /// Returns when the batch that waits for more transactions is due. [`Pipeline::deadline_ms`] includes this time, rounded up.
+    pub fn commit_window_end_us(&self) -> Option<u64> {
+        self.commit_window.end_us().filter(|_| !self.is_busy())
+    }
+
     /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
     /// checked again after `patience_ms`.
     pub fn deadline_ms(&self, now: ClockReading, patience_ms: u64) -> u64 {
@@ -462,7 +484,8 @@ impl Pipeline {
         // Nothing is due before `begin`, which wakes the loop itself.
         let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
         let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
-        let first = [node_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();
+        let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
+        let first = [node_ms, window_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();
         first.map_or(tick_ms, |ms| ms.min(tick_ms))
     }
 }

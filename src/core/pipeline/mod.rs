@@ -9,7 +9,9 @@
 //! else is an [`PipelineEffect`].
 
 mod apply;
+mod apply_stage;
 mod backup;
+mod commit_window;
 mod install;
 mod iteration;
 mod load;
@@ -20,6 +22,7 @@ mod timeline;
 mod tree;
 pub mod work;
 
+pub use apply_stage::ApplyStageConfig;
 pub use backup::BackupSource;
 pub use iteration::{Pipeline, PipelineConfig};
 pub use load::{LoadError, load_snapshot, load_state, replay};

@@ -73,5 +73,6 @@ impl Pipeline {
             && self.node.has_left()
             && self.shard_messages.is_empty()
             && !self.is_busy()
+            && !self.apply_stage.is_applying()
     }
 }

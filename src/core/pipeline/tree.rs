@@ -11,11 +11,17 @@ const PARTS_PER_BATCH: usize = 2;
 /// Parts compacted at each tick: less than a millisecond.
 const PARTS_PER_TICK: usize = 64;
 
+/// Applies a batch, after a share of the compaction work.
+pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
+    state.tidy(PARTS_PER_BATCH);
+    CommittedBatch::new(state, batch, boot, server)
+}
+
 /// The `TreeState`, its published view and its log position.
 pub struct AppliedTree {
     /// `None` while lent to a background thread.
     state: Option<Box<TreeState>>,
-    /// [`TreeState::memory_bytes`] at the time the state was lent.
+    /// [`TreeState::memory_bytes`] as last reported, while the state is lent.
     lent_bytes: usize,
     /// The view that the shards use once they have applied the last batch.
     view: Arc<TreeView>,
@@ -47,17 +53,27 @@ impl AppliedTree {
         self.state.take().expect("the state is not already lent")
     }
 
+    /// Returns the state unless it is lent.
+    pub(super) fn state_if_home(&self) -> Option<&TreeState> {
+        self.state.as_deref()
+    }
+
+    /// Moves the view and the position past a batch that another thread has applied to the lent state.
+    pub(super) fn advance(&mut self, committed: &CommittedBatch, memory_bytes: usize) {
+        self.position = committed.batch().expect("the state was lent to apply a batch").position();
+        (self.view, self.lent_bytes) = (committed.view().clone(), memory_bytes);
+    }
+
     pub(super) fn is_lent(&self) -> bool {
         self.state.is_none()
     }
 
     /// Takes the lent state back. `committed`: the batch applied to it in the meantime, if any.
     pub(super) fn take_back(&mut self, state: Box<TreeState>, committed: Option<&CommittedBatch>) {
-        self.state = Some(state);
         if let Some(committed) = committed {
-            (self.position, self.view) =
-                (committed.batch().expect("the state was lent to apply a batch").position(), committed.view().clone());
+            self.advance(committed, state.memory_bytes());
         }
+        self.state = Some(state);
     }
 
     pub fn view(&self) -> &Arc<TreeView> {
@@ -71,8 +87,7 @@ impl AppliedTree {
     /// Applies a batch. `boot` and `server` identify the origins of this run.
     pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
         self.position = batch.position();
-        self.state_mut().tidy(PARTS_PER_BATCH);
-        let committed = CommittedBatch::new(self.state_mut(), batch, boot, server);
+        let committed = apply_batch(self.state_mut(), batch, boot, server);
         self.view = committed.view().clone();
         committed
     }

@@ -5,6 +5,7 @@
 //! run. Evidence of an unreliable disk is fatal.
 
 use super::apply::{LargeBatch, ValidationTask};
+use super::apply_stage::{StageResult, StageTask};
 use super::load::{LoadError, load_snapshot};
 use super::replacement::TreeReplacement;
 use crate::handoff::committed::CommittedBatch;
@@ -47,6 +48,7 @@ pub enum BackgroundTask {
     },
     Check(Box<ValidationTask>),
     Apply(LargeBatch),
+    Stage(StageTask),
     /// Build a replacement tree from the data staged in the current one.
     Replace(TreeReplacement),
     /// Read the batches after this position, for a lagging peer.
@@ -101,6 +103,7 @@ pub enum TaskResult {
     Loaded(Box<TreeState>),
     Checked(Box<(Box<TreeState>, ValidationResult)>),
     Applied((Box<TreeState>, CommittedBatch)),
+    Staged(StageResult),
     Replaced(Result<Box<TreeState>, BadTree>),
     /// `None`: the log does not contain this position, so the peer needs a snapshot.
     Fed {
@@ -151,7 +154,7 @@ impl BackgroundTask {
         match self {
             BackgroundTask::Job(_) | BackgroundTask::Fill { .. } => TaskLane::Journal,
             BackgroundTask::Feed { .. } | BackgroundTask::ReadPiece { .. } | BackgroundTask::Find { .. } => TaskLane::Peers,
-            BackgroundTask::Check(_) | BackgroundTask::Apply(_) => TaskLane::Tree,
+            BackgroundTask::Check(_) | BackgroundTask::Apply(_) | BackgroundTask::Stage(_) => TaskLane::Tree,
             _ => TaskLane::Snapshots,
         }
     }
@@ -176,13 +179,15 @@ pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
     incoming: Option<IncomingSnapshot<D>>,
     outgoing: OutgoingSnapshots,
+    /// The state that is lent to the apply stage.
+    staged: Option<Box<TreeState>>,
     /// Size of the snapshot chunks sent to a peer.
     pub piece_bytes: usize,
 }
 
 impl<D: Disk + Clone> LaneWorker<D> {
     pub fn new(disk: D) -> LaneWorker<D> {
-        LaneWorker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), piece_bytes: SNAPSHOT_CHUNK_BYTES }
+        LaneWorker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), staged: None, piece_bytes: SNAPSHOT_CHUNK_BYTES }
     }
 
     /// Runs the task and returns its result for the pipeline.
@@ -199,6 +204,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             }
             BackgroundTask::Check(check) => check.run(),
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
+            BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
             BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
             BackgroundTask::Feed { log, after, token } => TaskResult::Fed { token, batches: self.feed(&log, after)? },
             BackgroundTask::ReadPiece { peer, pointer, cluster, offset } => {

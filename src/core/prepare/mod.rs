@@ -13,7 +13,7 @@ use crate::acl::root_acl;
 use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
-use crate::tree::{AclId, TreeState, path as paths};
+use crate::tree::{AclId, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
@@ -50,7 +50,7 @@ const WARN_EVERY_MS: i64 = 1000;
 
 /// The context of a write: its client, zxid and time, and the state to validate it against.
 pub struct RequestContext<'a> {
-    pub state: &'a TreeState,
+    pub state: &'a TreeView,
     pub session: i64,
     pub ids: &'a Identities,
     pub zxid: Zxid,
@@ -61,7 +61,7 @@ pub struct RequestContext<'a> {
 }
 
 impl<'a> RequestContext<'a> {
-    pub fn new(state: &'a TreeState, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
+    pub fn new(state: &'a TreeView, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
         RequestContext { state, session, ids, zxid, time_ms, owns_nothing: false, acl_cache: AclResultCache::default() }
     }
 }

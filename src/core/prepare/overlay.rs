@@ -4,7 +4,7 @@
 use super::removals::BulkRemovals;
 use crate::id_map::IdMap;
 use crate::tree::owner::NodeOwner;
-use crate::tree::{AclId, TreeState};
+use crate::tree::{AclId, TreeView};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::zxid::Zxid;
 use hashbrown::HashTable;
@@ -23,7 +23,7 @@ pub enum AclView {
 }
 
 impl AclView {
-    pub fn list<'a>(&'a self, state: &'a TreeState) -> &'a [Acl] {
+    pub fn list<'a>(&'a self, state: &'a TreeView) -> &'a [Acl] {
         match self {
             AclView::Interned(id) => state.acl(*id),
             AclView::Proposed(list) => list,

@@ -4,7 +4,7 @@
 //! overshoot a hard limit. A limit takes effect when its node is applied. The `TreeState` maintains the stats nodes.
 
 use super::RequestContext;
-use crate::tree::TreeState;
+use crate::tree::TreeView;
 use falconer_wire::code::Code;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
@@ -48,7 +48,7 @@ pub struct FreedQuota<'s>(BTreeMap<&'s str, QuotaDelta>);
 
 impl<'s> FreedQuota<'s> {
     /// Adds the deletion of the node at `path`.
-    pub fn add(&mut self, state: &'s TreeState, path: &str, data_bytes: impl FnOnce() -> usize) {
+    pub fn add(&mut self, state: &'s TreeView, path: &str, data_bytes: impl FnOnce() -> usize) {
         if let Some(top) = state.quota_top(path) {
             self.0.entry(top).or_default().add(QuotaDelta { nodes: -1, bytes: -(data_bytes() as i64) });
         }

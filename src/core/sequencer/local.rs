@@ -140,7 +140,7 @@ impl Sequencer {
     }
 
     /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
-    pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64) -> bool {
+    pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> bool {
         let what = match submit.opcode {
             op::CREATE_SESSION => self.create_local_session(origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
@@ -169,7 +169,7 @@ impl Sequencer {
         true
     }
 
-    fn create_local_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64) -> SequencerResponse {
+    fn create_local_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> SequencerResponse {
         let most = self.config.local.sessions_max;
         if most > 0 && state.session_count() + self.local.len() >= most {
             return SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED };

@@ -65,7 +65,7 @@ impl Sequencer {
     }
 
     /// Proposes this leader's configured membership if the ensemble has none logged yet.
-    pub(super) fn propose_initial_members(&mut self, state: &TreeState, wall_ms: i64) {
+    pub(super) fn propose_initial_members(&mut self, state: &TreeView, wall_ms: i64) {
         if state.members().is_none()
             && let Some(members) = self.lists.initial_membership(self.zab.is_alone())
         {
@@ -130,7 +130,7 @@ impl Sequencer {
 
     /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
     /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
-    pub(super) fn on_transfer_leadership(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, wall_ms: i64) {
+    pub(super) fn on_transfer_leadership(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, wall_ms: i64) {
         let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
         let Ok(Request::Extension(ExtensionRequest::Lead { server })) = Request::decode(LEAD, submit.body) else {
             unreachable!("request was validated on arrival")
@@ -198,7 +198,7 @@ impl Sequencer {
     }
 
     /// Adopts the membership of a state loaded from a snapshot.
-    pub(super) fn adopt_members_of(&mut self, state: &TreeState) {
+    pub(super) fn adopt_members_of(&mut self, state: &TreeView) {
         let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
         self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
         self.on_members_committed(members);

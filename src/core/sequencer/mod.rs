@@ -36,7 +36,7 @@ use crate::log::EpochPromise;
 use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
 use crate::prepare::Preparer;
-use crate::tree::TreeState;
+use crate::tree::{TreeState, TreeView};
 use crate::zab::quorum::Ensemble;
 use crate::zab::{self, LearnerStats, RoleStatus, Zab, ZabStartState};
 use clients::ClientIdentities;
@@ -365,8 +365,13 @@ impl Sequencer {
 
     /// Reports how far `state` has been applied. Call before `up` in every loop iteration.
     pub fn applied(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
+        self.view_applied(state, state.memory_bytes(), now_ms, wall_ms);
+    }
+
+    /// Like [`Sequencer::applied`], for a view of a tree that uses `memory_bytes`.
+    pub(crate) fn view_applied(&mut self, state: &TreeView, memory_bytes: usize, now_ms: u64, wall_ms: i64) {
         let zxid = state.applied();
-        self.prepare.applied(zxid);
+        self.prepare.applied(if mutant!(ForgetsUnappliedCommits) { zxid.max(self.zab.committed()) } else { zxid });
         self.pause_if_applied(zxid, now_ms);
         self.complete_replacement(state, now_ms);
         if std::mem::take(&mut self.has_new_state) {
@@ -375,12 +380,12 @@ impl Sequencer {
         self.owners.on_applied(zxid);
         self.advance_epoch(state, now_ms, wall_ms);
         self.resolve_aborted_transfer();
-        self.check_memory_limit(state);
+        self.check_memory_limit(memory_bytes);
         self.unpark(state, now_ms, wall_ms);
     }
 
-    fn check_memory_limit(&mut self, state: &TreeState) {
-        let (bytes, max) = (state.memory_bytes(), self.config.tree_bytes_max);
+    fn check_memory_limit(&mut self, bytes: usize) {
+        let max = self.config.tree_bytes_max;
         match std::mem::replace(&mut self.tree_is_full, bytes > max) {
             false if bytes > max => {
                 tracing::warn!(tree_mib = bytes >> 20, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
@@ -391,7 +396,7 @@ impl Sequencer {
     }
 
     /// Gives every session its full timeout, as a new leader must.
-    fn restart_deadlines(&mut self, state: &TreeState, now_ms: u64) {
+    fn restart_deadlines(&mut self, state: &TreeView, now_ms: u64) {
         let mut deadlines = SessionDeadlines::new(self.config.shards, self.config.tick_ms);
         let session_ms = deadlines.turn(now_ms);
         for (id, session) in state.sessions() {
@@ -407,7 +412,7 @@ impl Sequencer {
     }
 
     /// Handles one record from a shard's ring.
-    pub fn up(&mut self, shard: u16, up: ToSequencer<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub fn up(&mut self, shard: u16, up: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         match up {
             ToSequencer::Submit(submit) if submit.route != self.gate.generation() => {}
             ToSequencer::Submit(submit) => self.on_request(shard, &submit, state, now_ms, wall_ms),
@@ -431,6 +436,16 @@ impl Sequencer {
 
     /// Advances time: expires sessions and deletes unused container and TTL nodes.
     pub fn tick(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
+        self.view_tick(state, Some(state), now_ms, wall_ms);
+    }
+
+    /// Returns whether the next tick would delete container and TTL nodes, which only the `TreeState` indexes.
+    pub(crate) fn is_reaping_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_reap_ms && self.proposes()
+    }
+
+    /// Like [`Sequencer::tick`]. Without `indexed`, reaping is postponed.
+    pub(crate) fn view_tick(&mut self, state: &TreeView, indexed: Option<&TreeState>, now_ms: u64, wall_ms: i64) {
         self.zab.tick(now_ms);
         self.drain_zab_effects(now_ms);
         self.report_quorum();
@@ -448,16 +463,16 @@ impl Sequencer {
         if self.propose_configured_members(wall_ms) {
             return;
         }
-        if now_ms >= self.next_reap_ms && !self.ends_large_session() {
+        if let Some(indexed) = indexed.filter(|_| now_ms >= self.next_reap_ms && !self.ends_large_session()) {
             self.next_reap_ms = now_ms + self.config.reap.interval_ms;
-            self.reap(state, wall_ms);
+            self.reap(indexed, wall_ms);
         }
         // Last, so that clients' large transactions cannot starve the expiry of a large session.
         self.unpark(state, now_ms, wall_ms);
     }
 
     /// Expires due sessions until their nodes add up to `EXPIRED_NODES_PER_TURN`. The rest wait for the next loop iteration.
-    fn expire(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    fn expire(&mut self, state: &TreeView, now_ms: u64, wall_ms: i64) {
         let session_ms = self.leadership.expect_leader().deadlines.turn(now_ms);
         let mut nodes = 0;
         while let Some(session) = self.leadership.expect_leader().deadlines.due(session_ms, |server| self.zab.is_followed_by(server)) {
@@ -514,7 +529,7 @@ impl Sequencer {
     }
 
     /// Starts serving as the leader once (e,0) is applied, and completes what the membership needs.
-    fn advance_epoch(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    fn advance_epoch(&mut self, state: &TreeView, now_ms: u64, wall_ms: i64) {
         let Some(leader) = self.leadership.leader_mut() else { return };
         if !leader.accepts_requests() {
             if state.applied().min(self.zab.committed()) < Zxid::begin(leader.epoch) {
@@ -557,6 +572,16 @@ impl Sequencer {
     }
 
     // ---- the log
+
+    /// Returns the number of transactions in the open batch.
+    pub(crate) fn open_txns(&self) -> usize {
+        self.proposals.open_txns()
+    }
+
+    /// While `holds` is set, the open batch is neither logged nor replicated until it is full.
+    pub(crate) fn hold_open_batch(&mut self, holds: bool) {
+        self.proposals.hold_open(holds);
+    }
 
     /// Returns the next batch for the log. Call when the log is ready for one.
     pub fn next_batch(&mut self) -> Option<Batch> {

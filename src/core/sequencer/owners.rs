@@ -1,7 +1,7 @@
 //! Tracks which connection owns each global session, including the changes that are proposed but not yet applied to the `TreeState`.
 
 use crate::id_map::IdMap;
-use crate::tree::TreeState;
+use crate::tree::TreeView;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::cell::Cell;
@@ -25,7 +25,7 @@ pub(super) struct SessionOwners {
 
 impl SessionOwners {
     #[inline]
-    pub fn owner(&self, session: i64, state: &TreeState) -> Option<Origin> {
+    pub fn owner(&self, session: i64, state: &TreeView) -> Option<Origin> {
         if let Some(moved) = self.moved.get(&session) {
             return Some(moved.owner);
         }
@@ -34,7 +34,7 @@ impl SessionOwners {
         cached.or_else(|| state.session(session).map(|s| s.owner).inspect(|owner| self.last.set(Some((key, *owner)))))
     }
 
-    pub fn password(&self, session: i64, state: &TreeState) -> Option<[u8; 16]> {
+    pub fn password(&self, session: i64, state: &TreeView) -> Option<[u8; 16]> {
         self.moved.get(&session).map(|moved| moved.password).or_else(|| state.session(session).map(|s| s.password))
     }
 

@@ -59,7 +59,7 @@ impl Sequencer {
     }
 
     /// Defers the request if pacing requires it; otherwise returns it.
-    pub(super) fn defer_if_paced(&mut self, mut request: ParkedRequest, state: &TreeState) -> Option<ParkedRequest> {
+    pub(super) fn defer_if_paced(&mut self, mut request: ParkedRequest, state: &TreeView) -> Option<ParkedRequest> {
         if self.pacing == LargeTxnPacing::Free {
             return Some(request);
         }
@@ -79,6 +79,6 @@ impl Sequencer {
     }
 }
 
-fn nodes_asked(submit: &SubmitRequest<'_>, state: &TreeState) -> u64 {
+fn nodes_asked(submit: &SubmitRequest<'_>, state: &TreeView) -> u64 {
     Request::decode(submit.opcode, submit.body).map_or(0, |request| cost::nodes_asked(state, submit.session, &request))
 }

@@ -16,6 +16,8 @@ const SPARES_MAX: usize = 16;
 
 pub(super) struct Proposals {
     open: BatchBuilder,
+    /// [`Proposals::pop`] leaves the open batch open.
+    holds_open: bool,
     /// Closed batches waiting for the log.
     closed: VecDeque<Batch>,
     /// Batches sent to followers before the local log could accept them, in log order.
@@ -33,6 +35,7 @@ impl Proposals {
     pub fn new(tail: LogPosition) -> Proposals {
         Proposals {
             open: BatchBuilder::default(),
+            holds_open: false,
             closed: VecDeque::new(),
             ahead: VecDeque::new(),
             unpublished: VecDeque::new(),
@@ -46,6 +49,14 @@ impl Proposals {
     /// Returns the zxid of the last proposed transaction.
     pub fn last(&self) -> Zxid {
         self.last
+    }
+
+    pub fn open_txns(&self) -> usize {
+        self.open.count()
+    }
+
+    pub fn hold_open(&mut self, holds: bool) {
+        self.holds_open = holds;
     }
 
     pub fn unpublished_bytes(&self) -> usize {
@@ -103,9 +114,9 @@ impl Proposals {
         self.closed.push_back(batch);
     }
 
-    /// Takes the next batch, closing the open one if there is no other.
+    /// Takes the next batch, closing the open one if there is no other and it is not held.
     pub fn pop(&mut self, zab: &Zab) -> Option<Batch> {
-        if self.closed.is_empty() {
+        if self.closed.is_empty() && !self.holds_open {
             self.close(zab);
         }
         self.closed.pop_front()

@@ -9,7 +9,7 @@ use falconer_wire::code::Code;
 use falconer_wire::version;
 
 impl Sequencer {
-    pub(super) fn replace(&mut self, origin: &Origin, session: i64, state: &TreeState, wall_ms: i64) {
+    pub(super) fn replace(&mut self, origin: &Origin, session: i64, state: &TreeView, wall_ms: i64) {
         let Some(ids) = self.identities_or_drop(session, origin) else { return };
         self.log_identity(session, &ids, wall_ms);
         let zxid = self.next_zxid();
@@ -32,7 +32,7 @@ impl Sequencer {
     }
 
     /// Resumes proposing once this leader's tree replacement has been applied.
-    pub(super) fn complete_replacement(&mut self, state: &TreeState, now_ms: u64) {
+    pub(super) fn complete_replacement(&mut self, state: &TreeView, now_ms: u64) {
         if self.leadership.leader_mut().and_then(|leader| leader.replacing.take_if(|zxid| *zxid <= state.applied())).is_some() {
             self.restart_deadlines(state, now_ms);
         }

@@ -112,7 +112,7 @@ impl Sequencer {
         peer: u16,
         fields: &[u8],
         batch: Option<RawBatch>,
-        state: &TreeState,
+        state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
     ) -> Option<()> {
@@ -136,7 +136,7 @@ impl Sequencer {
         &mut self,
         peer: u16,
         message: Result<PeerMessage<'_>, PeerDecodeError>,
-        state: &TreeState,
+        state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
     ) -> Option<()> {
@@ -156,7 +156,7 @@ impl Sequencer {
         None
     }
 
-    fn peer_message(&mut self, peer: u16, message: &PeerMessage<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) -> Option<()> {
+    fn peer_message(&mut self, peer: u16, message: &PeerMessage<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) -> Option<()> {
         match message {
             PeerMessage::Forward { boot, shard, submit: record, .. } => {
                 let Some(submit) = SubmitRequest::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
@@ -199,7 +199,7 @@ impl Sequencer {
     }
 
     /// Orders or forwards parked requests for as long as that is possible.
-    pub(super) fn unpark(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub(super) fn unpark(&mut self, state: &TreeView, now_ms: u64, wall_ms: i64) {
         while !self.parked.is_empty() {
             let forwards = matches!(self.zab.standing(), RoleStatus::Following { serving: true, .. });
             let orders = self.proposes() && self.has_proposal_capacity();

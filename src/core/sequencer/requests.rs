@@ -20,7 +20,7 @@ use falconer_wire::zxid::Zxid;
 
 impl Sequencer {
     /// Handles a request from a local shard.
-    pub(super) fn on_request(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub(super) fn on_request(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         if self.config.local.enabled && self.handle_locally(&self.origin(shard, submit), submit, state, now_ms) {
             return;
         }
@@ -42,7 +42,7 @@ impl Sequencer {
     }
 
     /// Queues the request. While pacing, it may overtake deferred requests at once.
-    pub(super) fn park(&mut self, request: ParkedRequest, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub(super) fn park(&mut self, request: ParkedRequest, state: &TreeView, now_ms: u64, wall_ms: i64) {
         self.parked.push(request);
         if self.pacing != LargeTxnPacing::Free {
             self.unpark(state, now_ms, wall_ms);
@@ -56,7 +56,7 @@ impl Sequencer {
 
     /// Orders a local request as the leader. Except on a standalone server it is tracked like a forwarded one, because this server may be
     /// deposed before it commits.
-    pub(super) fn order_own(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub(super) fn order_own(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         let origin = self.origin(shard, submit);
         let submit = &self.with_local_session(&origin, submit);
         if self.may_be_deposed() {
@@ -77,7 +77,7 @@ impl Sequencer {
     }
 
     /// Forwards a local request, with the client's identities if this leader has not received them yet.
-    pub(super) fn forward(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeState) {
+    pub(super) fn forward(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeView) {
         let origin = self.origin(shard, submit);
         let submit = &self.with_local_session(&origin, submit);
         if let Some(ids) = submit.ids {
@@ -91,7 +91,7 @@ impl Sequencer {
     }
 
     /// Orders a request as the leader.
-    pub(super) fn submit(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    pub(super) fn submit(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         self.forget_upgraded(origin.server, submit);
         if let Some(ids) = submit.ids {
             self.record_identities(origin, submit, ids, state);
@@ -121,7 +121,7 @@ impl Sequencer {
 
     /// Records the client's identities for this and later requests. Ignores a connection that has lost its session, whose requests can
     /// arrive after those of the new owner.
-    fn record_identities(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, ids: &[u8], state: &TreeState) {
+    fn record_identities(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, ids: &[u8], state: &TreeView) {
         if !self.owners.is_closing(submit.session) && (self.owns(origin, submit, state) || mutant!(TrustsAnotherConnection)) {
             self.clients.insert(submit.session, origin, Identities::decode(ids).expect("identities were validated on arrival"));
         }
@@ -148,11 +148,11 @@ impl Sequencer {
     }
 
     /// Returns whether the session exists, globally or on the request's server, and this connection owns it.
-    fn owns(&self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState) -> bool {
+    fn owns(&self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView) -> bool {
         self.owners.owner(submit.session, state).map_or_else(|| self.is_local(submit), |owner| owner.is_connection_of(origin))
     }
 
-    fn create_session(&mut self, origin: &Origin, body: &[u8], state: &TreeState, now_ms: u64, wall_ms: i64) {
+    fn create_session(&mut self, origin: &Origin, body: &[u8], state: &TreeView, now_ms: u64, wall_ms: i64) {
         let mut terms = SessionParams::decode(body).expect("request was validated on arrival");
         let zxid = self.next_zxid();
         let session = session_id(origin.server, zxid, |id| state.session(id).is_some());
@@ -168,7 +168,7 @@ impl Sequencer {
         self.propose(zxid, wall_ms, session, owner, Op::CreateSession { timeout_ms, password });
     }
 
-    fn attach_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    fn attach_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         let terms = SessionParams::decode(submit.body).expect("request was validated on arrival");
         let is_known = self.owners.owner(submit.session, state).is_some();
         let password = self.owners.password(submit.session, state).or(submit.local.map(|local| local.terms.password));
@@ -185,7 +185,7 @@ impl Sequencer {
         self.propose(zxid, wall_ms, submit.session, origin, Op::AttachSession { timeout_ms });
     }
 
-    pub(super) fn close_session(&mut self, session: i64, origin: Origin, state: &TreeState, wall_ms: i64) {
+    pub(super) fn close_session(&mut self, session: i64, origin: Origin, state: &TreeView, wall_ms: i64) {
         let zxid = self.next_zxid();
         if self.owners.is_closing(session) || self.owners.owner(session, state).is_none() {
             return self.propose(zxid, wall_ms, session, &origin, Op::Error { code: Code::SESSION_EXPIRED });
@@ -199,7 +199,7 @@ impl Sequencer {
         self.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
     }
 
-    fn write(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeState, now_ms: u64, wall_ms: i64) {
+    fn write(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         if self.owners.is_closing(submit.session) {
             let zxid = self.next_zxid();
             return self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code: Code::SESSION_EXPIRED });

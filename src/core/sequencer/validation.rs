@@ -43,7 +43,7 @@ pub struct ValidationResult {
 }
 
 impl ValidationJob {
-    pub fn run(self, state: &TreeState) -> ValidationResult {
+    pub fn run(self, state: &TreeView) -> ValidationResult {
         let ValidationJob { request: LongRequest { zxid, time_ms, session, origin, ids, owns_nothing, opcode, body }, mut prepare } = self;
         prepare.applied(state.applied());
         let mut context = RequestContext::new(state, session, &ids, zxid, time_ms);
@@ -56,6 +56,10 @@ impl ValidationJob {
 }
 
 impl Sequencer {
+    pub(crate) fn has_queued_check(&self) -> bool {
+        matches!(self.validation, Some(ValidationState::Queued(_)))
+    }
+
     /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Sequencer::checked`] before
     /// the next.
     pub fn next_check(&mut self) -> Option<ValidationJob> {

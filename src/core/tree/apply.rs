@@ -353,7 +353,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         if let Some(session) = session {
             self.add_ephemeral(spot, path, owner, session);
         }
-        self.state.quotas.node_created(path);
+        self.state.view.quotas.node_created(path);
         self.record_change(ChangeKind::Created, &Cow::Borrowed(path), spot);
         self.state.recount(spot, path);
         self.state.count_in_quota(path, 1, data_bytes as i64);

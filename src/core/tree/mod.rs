@@ -7,8 +7,8 @@
 //! TreeView ── TreeRoot ── NodeStore ── Trie: keyed hash of the path -> block: stat, name, data
 //!  │           │           └────────── RecordTable: records of parents and owned nodes ── HeapBTree: names of the children
 //!  │           └───────── SessionStore ── HeapBTree: id -> record ── HeapBTree: numbers of ephemeral nodes
-//!  └── AclLists           nodes and sessions live in the Heap; versions share unchanged blocks
-//! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex, Quotas
+//!  └── AclLists, Quotas   nodes and sessions live in the Heap; versions share unchanged blocks
+//! TreeState = newest TreeView + writer-only indexes: AclTable, ReapIndex
 //! ```
 //! The module uses no clock, I/O or randomness. Applying cannot fail: prepare has made all decisions, and an inconsistent change is
 //! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
@@ -68,7 +68,6 @@ pub struct TreeState {
     view: TreeView,
     acls: AclTable,
     reap: ReapIndex,
-    quotas: Quotas,
     /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
@@ -143,9 +142,9 @@ impl TreeState {
             data_bytes: 0,
             skipped: 0,
         };
-        let view = TreeView { reader: heap.own_reader(), acls, root };
-        let (reap, quotas, long_data, last_parent) = Default::default();
-        TreeState { heap, view, acls: table, reap, quotas, long_data, compaction: None, last_parent, admissions: BTreeMap::new() }
+        let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root };
+        let (reap, long_data, last_parent) = Default::default();
+        TreeState { heap, view, acls: table, reap, long_data, compaction: None, last_parent, admissions: BTreeMap::new() }
     }
 
     /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
@@ -161,7 +160,12 @@ impl TreeState {
 
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
-        Arc::new(TreeView { reader: self.heap.publish(), acls: self.view.acls.clone(), root: self.view.root })
+        Arc::new(TreeView {
+            reader: self.heap.publish(),
+            acls: self.view.acls.clone(),
+            quotas: self.view.quotas.clone(),
+            root: self.view.root,
+        })
     }
 
     /// Returns the memory used by nodes, sessions, ACLs and quotas, including nodes that only older views reach.

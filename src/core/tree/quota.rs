@@ -6,11 +6,12 @@
 //! The stats node's data is updated in place: version and zxid stay the same, no watch fires, and the digest excludes it. Usage is stored
 //! nowhere else, so snapshots carry it and all servers agree on it.
 
-use super::TreeState;
 use super::nodes::NodeLocation;
+use super::{TreeState, TreeView};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Parent of all limits and stats nodes.
 const QUOTA_ROOT: &str = "/zookeeper/quota";
@@ -83,8 +84,9 @@ pub struct Quota<'a> {
 }
 
 /// Paths of a quota's limits and stats nodes.
+#[derive(Clone)]
 struct QuotaNodes {
-    limits: Box<str>,
+    limits: Arc<str>,
     stats: Arc<str>,
 }
 
@@ -96,14 +98,35 @@ pub(super) struct PendingQuotaUsage {
     bytes: i64,
 }
 
-/// All quotas, indexed by the root of their subtree.
-#[derive(Default)]
+/// The index is split into this many maps, so that a change copies only a small part of it.
+const PARTS: usize = 256;
+
+/// All quotas, indexed by the root of their subtree. Versions of the tree share the unchanged parts.
+#[derive(Clone)]
 pub(super) struct Quotas {
-    by_top: BTreeMap<Box<str>, QuotaNodes>,
-    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are looked up.
-    lengths: BTreeMap<usize, usize>,
+    index: Arc<QuotaIndex>,
     /// Estimated memory used by all quotas.
     pub(super) bytes: usize,
+}
+
+#[derive(Clone)]
+struct QuotaIndex {
+    /// Secret key of the hash that selects a part.
+    seed: u64,
+    parts: Vec<Arc<BTreeMap<Arc<str>, QuotaNodes>>>,
+    /// Number of quota roots per path length. Only prefixes of these lengths, few in practice, are looked up.
+    lengths: BTreeMap<usize, usize>,
+}
+
+impl QuotaIndex {
+    fn part_of(&self, top: &str) -> usize {
+        xxh3_64_with_seed(top.as_bytes(), self.seed) as usize % PARTS
+    }
+
+    fn part_mut(&mut self, top: &str) -> &mut BTreeMap<Arc<str>, QuotaNodes> {
+        let part = self.part_of(top);
+        Arc::make_mut(&mut self.parts[part])
+    }
 }
 
 /// Estimates the memory used by one quota: three paths and a map entry.
@@ -112,8 +135,13 @@ fn root_bytes(limits: &str) -> usize {
 }
 
 impl Quotas {
+    pub(super) fn new(seed: u64) -> Quotas {
+        let empty = Arc::new(BTreeMap::new());
+        Quotas { index: Arc::new(QuotaIndex { seed, parts: vec![empty; PARTS], lengths: BTreeMap::new() }), bytes: 0 }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.by_top.is_empty()
+        self.bytes == 0
     }
 
     /// Registers a quota if the node that was created or loaded from a snapshot is a limits node.
@@ -121,20 +149,22 @@ impl Quotas {
         let Some(top) = subtree(limits, LIMITS) else { return };
         let stats = format!("{QUOTA_ROOT}{top}{STATS}");
         let root = QuotaNodes { limits: limits.into(), stats: stats.into() };
-        self.by_top.insert(top.into(), root);
+        let index = Arc::make_mut(&mut self.index);
+        index.part_mut(top).insert(top.into(), root);
         self.bytes += root_bytes(limits);
-        *self.lengths.entry(top.len()).or_default() += 1;
+        *index.lengths.entry(top.len()).or_default() += 1;
     }
 
     /// Removes a quota if the deleted node is a limits node.
     pub(super) fn node_deleted(&mut self, limits: &str) {
         let Some(top) = subtree(limits, LIMITS) else { return };
-        if self.by_top.remove(top).is_some() {
+        let index = Arc::make_mut(&mut self.index);
+        if index.part_mut(top).remove(top).is_some() {
             self.bytes -= root_bytes(limits);
-            let held = self.lengths.get_mut(&top.len()).expect("every quota root is counted");
+            let held = index.lengths.get_mut(&top.len()).expect("every quota root is counted");
             *held -= 1;
             if *held == 0 {
-                self.lengths.remove(&top.len());
+                index.lengths.remove(&top.len());
             }
         }
     }
@@ -144,13 +174,13 @@ impl Quotas {
         if self.is_empty() {
             return None;
         }
-        let borders = self.lengths.range(..=path.len()).rev().map(|(len, _)| *len);
+        let borders = self.index.lengths.range(..=path.len()).rev().map(|(len, _)| *len);
         let tops = borders.filter(|len| *len == path.len() || path.as_bytes()[*len] == b'/').map(|len| &path[..len]);
-        tops.flat_map(|top| self.by_top.get_key_value(top)).map(|(top, root)| (&**top, root)).next()
+        tops.flat_map(|top| self.index.parts[self.index.part_of(top)].get_key_value(top)).map(|(top, root)| (&**top, root)).next()
     }
 }
 
-impl TreeState {
+impl TreeView {
     /// Returns the innermost quota that covers `path`, which need not exist. `None` if there is none or its nodes cannot be parsed.
     pub fn quota(&self, path: &str) -> Option<Quota<'_>> {
         let (top, root) = self.quotas.covering(path)?;
@@ -168,7 +198,9 @@ impl TreeState {
     pub fn has_quotas(&self) -> bool {
         !self.quotas.is_empty()
     }
+}
 
+impl TreeState {
     /// Adds a change in node count and data bytes at `path` to the usage of the innermost quota.
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
         if let Some((_, root)) = self.quotas.covering(path) {

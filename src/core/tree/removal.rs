@@ -151,7 +151,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         root.nodes.remove(heap, spot);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
         state.acls.drop_ref(acl);
-        state.quotas.node_deleted(&path);
+        state.view.quotas.node_deleted(&path);
         state.count_later(&mut self.uncounted, &path, -1, -(gone.data_bytes as i64));
         self.step.out.changes.push(NodeChange { kind: ChangeKind::Deleted, path, acl, parent_acl });
         gone

@@ -16,6 +16,13 @@ impl Config {
         Config {
             server: ServerIdConfig { id: 0 },
             threads: ThreadsConfig { shards: None, pinning: Pinning::Auto, pipeline: PipelinePlacement::Auto, runtime: IoRuntime::Auto },
+            tuning: TuningConfig {
+                apply: PipelinePlacement::Auto,
+                poll_us: 0,
+                napi_busy_poll_us: 0,
+                commit_window_us: 0,
+                wake_window_us: 0,
+            },
             client: ClientListenerConfig {
                 address: IpAddr::V4(Ipv4Addr::LOCALHOST),
                 port: 2181,

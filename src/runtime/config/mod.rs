@@ -58,6 +58,7 @@ use std::net::SocketAddr;
 pub struct Config {
     pub server: ServerIdConfig,
     pub threads: ThreadsConfig,
+    pub tuning: TuningConfig,
     pub client: ClientListenerConfig,
     pub tls: TlsSettings,
     pub session: SessionTimingConfig,

@@ -37,6 +37,17 @@ impl ThreadsConfig {
     }
 }
 
+/// Trade-offs between throughput, latency and CPU use. A duration of 0 disables its feature.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TuningConfig {
+    /// Whether committed writes are applied on the pipeline's thread or on their own.
+    pub apply: PipelinePlacement,
+    pub poll_us: u32,
+    pub napi_busy_poll_us: u32,
+    pub commit_window_us: u32,
+    pub wake_window_us: u32,
+}
+
 /// Kernel interface used for I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoRuntime {

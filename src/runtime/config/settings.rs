@@ -2,8 +2,8 @@
 //! and the table in docs/reference/settings.md use this one list. Constraints between settings are checked in `validate`.
 
 use super::setting::{Setting, SettingAccessor, number_setting, switch_setting, text_setting};
-use super::values::{parse_list, parse_path, parse_pinning, resolve, show_pinning, strip_file_scheme};
-use super::{Config, IoRuntime, LogFormat, Password, PipelinePlacement};
+use super::values::{parse_list, parse_path, parse_pinning, parse_placement, resolve, show_pinning, strip_file_scheme};
+use super::{Config, IoRuntime, LogFormat, Password};
 use crate::admin::fourletter::Whitelist;
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
@@ -20,6 +20,20 @@ macro_rules! limit {
             ($min, $max as u64),
             |c, n| c.limits.$field = n,
             |c| c.limits.$field,
+        )
+    };
+}
+
+/// Defines a duration of the `tuning` section whose field is named like its key.
+macro_rules! tuning_us {
+    ($field:ident $about:literal) => {
+        number_setting(
+            concat!("tuning.", stringify!($field)),
+            "",
+            $about,
+            (0, 10_000),
+            |c, n| c.tuning.$field = n as u32,
+            |c| u64::from(c.tuning.$field),
         )
     };
 }
@@ -99,12 +113,7 @@ pub static SETTINGS: &[Setting] = &[
         "",
         "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards.",
         "\"auto\", \"shared\" or \"dedicated\"",
-        |c, text| match text {
-            "auto" => (c.threads.pipeline = PipelinePlacement::Auto, true).1,
-            "shared" => (c.threads.pipeline = PipelinePlacement::Shared, true).1,
-            "dedicated" => (c.threads.pipeline = PipelinePlacement::Dedicated, true).1,
-            _ => false,
-        },
+        |c, text| parse_placement(text).map(|placement| c.threads.pipeline = placement).is_some(),
         |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),
     ),
     text_setting(
@@ -118,6 +127,18 @@ pub static SETTINGS: &[Setting] = &[
         },
         |c| RUNTIMES.iter().find(|(_, runtime)| *runtime == c.threads.runtime).map(|(name, _)| (*name).into()),
     ),
+    text_setting(
+        "tuning.apply",
+        "",
+        "Thread that applies committed writes to the tree. `shared` uses the pipeline's thread. `dedicated` uses a separate thread under load, so that the pipeline orders the next writes meanwhile. `auto` chooses `dedicated` if a core remains beside the pipeline and at least six shards.",
+        "\"auto\", \"shared\" or \"dedicated\"",
+        |c, text| parse_placement(text).map(|placement| c.tuning.apply = placement).is_some(),
+        |c| Some(format!("{:?}", c.tuning.apply).to_lowercase()),
+    ),
+    tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),
+    tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
+    tuning_us!(commit_window_us "Longest time for which the leader delays a log write to group more writes into it, in microseconds. It waits only for as many writes as were recently in flight, so a single client is not delayed. 0: no delay."),
+    tuning_us!(wake_window_us "Longest time for which a busy thread stays asleep to handle more requests per wake-up, in microseconds. Delays reads too. Needs io_uring. 0: wake for every request."),
     text_setting(
         "client.address",
         "clientPortAddress",

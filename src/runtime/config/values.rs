@@ -60,3 +60,8 @@ pub(super) fn show_pinning(pinning: &Pinning) -> String {
         Pinning::Cpus(cpus) => cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
     }
 }
+
+pub(super) fn parse_placement(text: &str) -> Option<super::PipelinePlacement> {
+    use super::PipelinePlacement::{Auto, Dedicated, Shared};
+    [("auto", Auto), ("shared", Shared), ("dedicated", Dedicated)].into_iter().find_map(|(name, value)| (name == text).then_some(value))
+}

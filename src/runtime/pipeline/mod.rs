@@ -35,6 +35,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 /// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
@@ -316,6 +317,11 @@ impl PipelineDriver {
         let nudge_ms = (self.commits.held() > 0).then_some(self.next_wake_lagging_ms);
         let first_ms = [links_ms, nudge_ms].into_iter().flatten().fold(self.pipeline.deadline_ms(now, BEHIND_MS), u64::min);
         first_ms.saturating_sub(now.ms)
+    }
+
+    /// Returns the time until the batch that waits for more writes is due.
+    pub fn commit_window_left(&self, now: ClockReading) -> Option<Duration> {
+        self.pipeline.commit_window_end_us().map(|end_us| Duration::from_micros(end_us.saturating_sub(now.us)))
     }
 
     /// During shutdown, notifies the main thread once all work has drained.

@@ -288,7 +288,7 @@ impl Epoll {
 
     /// Polls for readiness. While work is pending it does not block, and it skips every other `epoll_wait`.
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
-        let idle = self.ended.is_empty() && self.read_queue.is_empty();
+        let idle = !self.has_completions();
         self.skipped = !idle && !self.skipped;
         if self.skipped {
             return Ok(());
@@ -303,6 +303,10 @@ impl Epoll {
         news.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
         self.ready_events = news;
         Ok(())
+    }
+
+    pub(super) fn has_completions(&self) -> bool {
+        !self.ended.is_empty() || !self.read_queue.is_empty()
     }
 
     /// Handles one readiness event.

@@ -9,7 +9,7 @@ mod vectored;
 use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget};
 use crate::os::sys::Waker;
 use falconer_core::log::LogWriteBuffer;
-use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
+use io_uring::types::{CancelBuilder, Fd, Napi, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use provided::ProvidedBuffers;
 use std::io;
@@ -198,7 +198,19 @@ impl Uring {
 
     // ---- waiting and completions
 
+    pub(super) fn enable_napi(&self, busy_poll_us: u32) -> io::Result<()> {
+        self.uring.submitter().register_napi(&mut Napi::new().set_busy_poll_timeout(busy_poll_us))
+    }
+
+    pub(super) fn has_completions(&mut self) -> bool {
+        !self.uring.completion().is_empty()
+    }
+
     pub fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
+        self.enter_for(1, wait)
+    }
+
+    pub(super) fn enter_for(&mut self, completions: usize, wait: Option<Duration>) -> io::Result<()> {
         self.provided.publish();
         let result = match wait {
             None => {
@@ -211,7 +223,7 @@ impl Uring {
             }
             Some(wait) => {
                 let timeout = Timespec::from(wait);
-                self.uring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&timeout))
+                self.uring.submitter().submit_with_args(completions, &SubmitArgs::new().timespec(&timeout))
             }
         };
         match result {

@@ -386,7 +386,7 @@ impl SnapshotLoader {
             root.sessions.own(heap, id, session, number, path);
             root.ephemeral_count += 1;
         }
-        self.state.quotas.node_created(path);
+        self.state.view.quotas.node_created(path);
         let path_len = if path == path::ROOT { 0 } else { path.len() };
         Ok(LinkFrame { node: spot, number, path_len, left, children: HeapBTree::default(), count: 0, below: SubtreeTotals::default() })
     }
