@@ -4,6 +4,7 @@
 import { authorization, signIn, signOut } from "./identity.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
+import { patchChildren } from "./patch.js";
 import { sessions } from "./sessions.js";
 import { top } from "./top.js";
 import { tree } from "./tree.js";
@@ -17,7 +18,7 @@ export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(name);
   if (classes.length) element.className = classes.join(" ");
   for (const [key, value] of Object.entries(attributes)) {
-    if (typeof value === "function") element.addEventListener(key, value);
+    if (typeof value === "function") element[`on${key}`] = value;
     else if (value !== null && value !== undefined && value !== false) element.setAttribute(key, value === true ? "" : value);
   }
   element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined));
@@ -44,11 +45,12 @@ export async function call(url, { method = "GET", body, authorization: shown = a
 /** The JSON of a page of the server's. */
 export const ask = async (path, how) => (await call(`api/${path}`, how)).json();
 
-/** Puts these in the place of what was there. Whoever was at a link or a button that has an id still is. */
+/** Updates the element to show these children. They may be discarded in favour of existing ones, so the caller must not keep them. */
 export function renew(element, ...children) {
   const { id } = document.activeElement;
-  element.replaceChildren(...children.flat(Infinity).filter(Boolean));
-  if (id) document.getElementById(id)?.focus();
+  patchChildren(element, children.flat(Infinity).filter(Boolean));
+  // An element that was moved has lost the focus.
+  if (id) document.getElementById(id)?.focus({ preventScroll: true });
 }
 
 /** The server answers, and does not do it. */
@@ -147,7 +149,8 @@ function open() {
   refresh();
 }
 
-async function refresh() {
+/** Refreshes the current page now. A failure is shown on the page, so the promise never rejects. */
+export async function refresh() {
   clearTimeout(timer);
   const { page } = shown;
   try {

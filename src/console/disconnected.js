@@ -36,7 +36,7 @@ export function endButton(session) {
 function row(session) {
   const state = h(`span.pill.${session.state === "unknown" ? "unknown" : "warning"}`, {}, session.state);
   const cells = [h("span.mono", {}, session.id), state, session.server || "–", span(session.timeout_ms), ephemeralList(session), endButton(session)];
-  return h("tr", {}, cells.map((content, index) => h("td", { "data-name": index === 2 || index === 3 ? COLUMNS[index] : null }, content)));
+  return h("tr", { id: `disconnected-${session.id}` }, cells.map((content, index) => h("td", { "data-name": index === 2 || index === 3 ? COLUMNS[index] : null }, content)));
 }
 
 /** Returns the section for `sessions`, which are some of the `total` disconnected ones. */

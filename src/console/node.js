@@ -1,6 +1,6 @@
 // One node in words: its data as text, JSON or bytes, what Stat and the access control list mean, who watches it.
 
-import { ask, bytes, count, h, missing, question, span } from "./app.js";
+import { ask, bytes, count, h, missing, question, renew, span } from "./app.js";
 import { indentJson } from "./text.js";
 
 export const PERMISSIONS = [
@@ -23,8 +23,11 @@ function permissions(acl) {
   });
 }
 
+let sizes = 0;
+
 function size(node) {
-  const text = h("span", {}, "Descendant data size: ");
+  // A new id keeps `renew` from discarding the element, which is filled in later.
+  const text = h("span", { id: `size-${++sizes}` }, "Descendant data size: ");
   const add = async () => {
     text.replaceChildren("Descendant data size: …");
     try {
@@ -116,20 +119,25 @@ function readings(data) {
   }
 }
 
+/** The tab that the user selected. It stays selected while the node changes. */
+let selected = { path: "", name: "" };
+
 /** `edit` changes the data; null: nobody may. */
 function content(node, edit) {
   const data = dataOf(node);
   const change = edit ? h("button.button.plain.small", { type: "button", click: edit }, "Edit") : null;
   if (!data.length) return [h("header", {}, h("h2", {}, node.data === null ? "No data" : "Empty data"), change)];
-  const text = h("pre", { tabindex: 0 });
-  const tabs = Object.entries(readings(data)).map(([name, read]) => h("button", {
+  const all = readings(data);
+  const shown = selected.path === node.path && all[selected.name] ? selected.name : Object.keys(all)[0];
+  const text = h("pre", { tabindex: 0 }, all[shown]());
+  const tabs = Object.keys(all).map((name) => h("button", {
     type: "button",
+    "aria-pressed": String(name === shown),
     click: (event) => {
-      text.textContent = read();
-      tabs.forEach((tab) => tab.setAttribute("aria-pressed", tab === event.target));
+      selected = { path: node.path, name };
+      renew(event.target.closest("section"), content(node, edit));
     },
   }, name));
-  tabs[0].click();
   return [h("header", {}, h("div.tabs", {}, tabs), h("span.quiet", {}, bytes(data.length)), change), text];
 }
 

@@ -1,6 +1,6 @@
 // How the ensemble is: one sentence, what is wrong, each server, and the last quarter of an hour.
 
-import { ask, bytes, count, h, measured, meter, missing, span, time } from "./app.js";
+import { ask, bytes, count, h, measured, meter, missing, renew, span, time } from "./app.js";
 import { backup } from "./backup.js";
 import { chart } from "./charts.js";
 import { history } from "./history.js";
@@ -76,10 +76,10 @@ export function overview() {
     async refresh() {
       const [ensemble, line] = await Promise.all([ask("ensemble"), points()]);
       saved.refresh();
-      top.replaceChildren(headline(ensemble));
+      renew(top, headline(ensemble));
       findings.hidden = !ensemble.findings.length;
-      findings.replaceChildren(...ensemble.findings.map(({ severity, what, advice }) => h(`li.${severity}`, {}, what === ensemble.verdict ? null : h("b", {}, what), h("span", {}, words(advice)))));
-      cards.replaceChildren(...ensemble.servers.map((seen) => server(seen, ensemble.servers)));
+      renew(findings, ensemble.findings.map(({ severity, what, advice }) => h(`li.${severity}`, {}, what === ensemble.verdict ? null : h("b", {}, what), h("span", {}, words(advice)))));
+      renew(cards, ensemble.servers.map((seen) => server(seen, ensemble.servers)));
       charts.forEach((one) => one.draw(line.points));
       partial.hidden = !line.silent.length;
       partial.textContent = `The charts are incomplete. ${missing(line)}`;

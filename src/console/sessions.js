@@ -19,7 +19,7 @@ const COLUMNS = [
 
 function nodes(session) {
   const owned = session.ephemerals ? ephemeralList(session) : h("p.quiet", {}, "This session owns no ephemeral nodes.");
-  return h("tr.more", {}, h("td", { colspan: COLUMNS.length }, owned, endButton(session)));
+  return h("tr.more", { id: `more-${session.id}` }, h("td", { colspan: COLUMNS.length }, owned, endButton(session)));
 }
 
 export function sessions() {
@@ -44,7 +44,7 @@ export function sessions() {
     const cell = ([name, read, isNumber, show], index) => (index
       ? h(`td${isNumber ? ".number" : ".mono"}`, { "data-name": name }, show ? show(read(session)) : read(session))
       : h("td.mono", {}, h("button.toggle", { type: "button", id: session.id, "aria-expanded": String(isOpen), click: toggle }, session.id)));
-    return [h("tr", {}, COLUMNS.map(cell)), isOpen ? nodes(session) : null];
+    return [h("tr", { id: `row-${session.id}` }, COLUMNS.map(cell)), isOpen ? nodes(session) : null];
   }
 
   function draw() {

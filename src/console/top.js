@@ -57,7 +57,7 @@ function requests(title, hint) {
     element,
     draw(all) {
       element.hidden = !all.length;
-      rows.replaceChildren(...all.map(row));
+      renew(rows, all.map(row));
     },
   };
 }

@@ -1,6 +1,6 @@
 // The tree, one node at a time: its children by page, a search through all names, and what there is to know about the node.
 
-import { Refusal, ask, count, h, question } from "./app.js";
+import { Refusal, ask, count, h, question, refresh as refreshPage, renew } from "./app.js";
 import { create, edit, permit, remove } from "./changes.js";
 import { isSignedIn, signIn } from "./identity.js";
 import { nodeHistory } from "./node-history.js";
@@ -24,14 +24,16 @@ export function tree() {
   let drawn = "";
   /** Whose children are listed. A node that has none is shown among those of its parent. */
   let listed = { path: "", cversion: 0 };
-  let history = null;
+  /** Counts refreshes, so that a late response does not overwrite a newer one. */
+  let [requested, received] = [0, 0];
   const where = h("div.row.where", {});
   const jump = h("input.field", { type: "search", placeholder: "Search by name, or enter a /path", "aria-label": "Find nodes, or go to a path", spellcheck: "false", autocapitalize: "none" });
   const found = h("section.card.children", { hidden: true, "aria-live": "polite" });
   const from = h("input.field", { type: "search", placeholder: "Go to a name", "aria-label": "Jump to the first child at or after a name", spellcheck: "false", autocapitalize: "none", hidden: true });
   const children = h("div");
   const details = h("div.details");
-  const browser = h("div.browser", {}, h("div.card.children", {}, from, children), details);
+  const history = h("div");
+  const browser = h("div.browser", {}, h("div.card.children", {}, from, children), h("div.details", {}, details, history));
 
   /** Appends the names behind `after`; with `start` the list begins there. */
   async function list(after, start = true) {
@@ -41,12 +43,17 @@ export function tree() {
     if (parent !== listed.path) return;
     const links = names.names.map((name) => h("a", { href: link(below(parent, name)) }, h("span", {}, name)));
     if (start) children.replaceChildren();
-    children.querySelector("button")?.remove();
+    children.querySelectorAll("button, .warning").forEach((one) => one.remove());
     children.append(...links);
     if (!children.children.length) children.append(h("p.quiet", {}, after ? "No children at or after this name" : "No children"));
     from.hidden = !names.more && !after;
-    if (names.more) children.append(h("button.button.plain", { type: "button", click: () => list(names.names.at(-1), false) }, "More"));
+    if (names.more) children.append(h("button.button.plain", { type: "button", click: () => list(names.names.at(-1), false).catch(showFailure) }, "More"));
     mark();
+  }
+
+  function showFailure(error) {
+    children.querySelector(".warning")?.remove();
+    children.append(h("p.warning", {}, error instanceof Refusal ? error.message : "The server is not responding."));
   }
 
   /** Shows which of the listed nodes the page is about; null if none is. */
@@ -85,24 +92,30 @@ export function tree() {
   }
 
   async function refresh() {
-    const asked = path;
+    const [asked, number] = [path, ++requested];
+    const isOutdated = () => {
+      received = Math.max(received, number);
+      return asked !== path || number < received;
+    };
     let answer;
     try {
       answer = await ask(question("node", { path }));
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
-      if (asked !== path || drawn === error.message) return;
+      if (isOutdated() || drawn === error.message) return;
       [node, drawn, listed] = [null, error.message, { path: "" }];
-      where.replaceChildren(crumbs(path));
-      details.replaceChildren(h("section.card", {}, h("p", {}, error.message)), error.status === 404 ? history : "");
+      renew(where, crumbs(path));
+      renew(details, h("section.card", {}, h("p", {}, error.message)));
+      history.hidden = error.status !== 404;
       children.replaceChildren(h("p.quiet", {}, "Nothing to show"));
       return;
     }
     const now = JSON.stringify([answer, isSignedIn()]);
-    if (asked !== path || now === drawn) return;
+    if (isOutdated() || now === drawn) return;
     [node, drawn] = [answer, now];
-    where.replaceChildren(crumbs(path), h("div.actions", {}, actions()));
-    details.replaceChildren(...about(node, isSignedIn() ? { data: () => edit(node, refresh), acl: () => permit(node, refresh) } : null), history);
+    renew(where, crumbs(path), h("div.actions", {}, actions()));
+    renew(details, about(node, isSignedIn() ? { data: () => edit(node, refreshPage), acl: () => permit(node, refreshPage) } : null));
+    history.hidden = false;
     try {
       await listAround(answer);
     } catch (error) {
@@ -136,7 +149,7 @@ export function tree() {
   });
   from.addEventListener("keydown", (event) => {
     if (event.key !== "Enter") return;
-    list(before(from.value.trim())).then(() => children.querySelector("a")?.focus());
+    list(before(from.value.trim())).then(() => children.querySelector("a")?.focus(), showFailure);
   });
   children.addEventListener("keydown", (event) => {
     const next = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
@@ -149,7 +162,8 @@ export function tree() {
     element: h("div", {}, where, jump, found, browser),
     open(rest) {
       path = rest.length > 1 ? rest.replace(/\/$/, "") : "/";
-      [drawn, from.value, history] = ["", "", nodeHistory(path)];
+      [drawn, from.value] = ["", ""];
+      history.replaceChildren(nodeHistory(path));
     },
     refresh,
   };

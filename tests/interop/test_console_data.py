@@ -139,6 +139,45 @@ def test_sessions_are_ended_whether_connected_or_not(browser, console):
     see(browser, "No client is connected.")
 
 
+def test_a_refresh_keeps_the_elements_of_the_page(browser, console):
+    """A click is lost if its button is replaced between the press and the release."""
+    server, client = console
+    click(browser, "Sessions")
+    see(browser, session_id(client))
+    button = browser.find_element(By.ID, session_id(client))
+    other = wire.open_session(server.port, timeout_ms=120_000)
+    other.create("/node", b"one")
+    see(browser, session_id(other))
+    button.click()
+    see(browser, "This session owns no ephemeral nodes.")
+
+    open_node(browser, server, "/node")
+    press(browser, "Hex")
+    button = browser.find_element(By.XPATH, "//button[.='Edit']")
+    client.set_data("/node", b"two")
+    see(browser, "74 77 6f")
+    button.click()
+    assert browser.find_element(By.CSS_SELECTOR, "dialog textarea").get_attribute("value") == "two"
+
+
+def test_a_failed_request_is_reported_on_the_page(browser, console):
+    """The `browser` fixture fails the test if an error is not caught."""
+    server, client = console
+    client.create("/many")
+    client.ok(wire.MULTI, wire.multi_record(*((wire.CREATE, wire.create_record(f"/many/n{number}")) for number in range(501))))
+    open_node(browser, server, "/many")
+    see(browser, "More", ".browser .children")
+    press(browser, "Edit")
+    browser.find_element(By.CSS_SELECTOR, "dialog textarea").send_keys("saved")
+    browser.execute_script("""const original = fetch;
+        fetch = (url, options) => options.method === "GET" ? Promise.reject(new TypeError("Failed to fetch")) : original(url, options);""")
+    submit(browser, "Save")
+    see(browser, "The server is not responding.", "#lost")
+    press(browser, "More")
+    see(browser, "The server is not responding.", ".browser .children")
+    assert client.get_data("/many")[0] == b"saved"
+
+
 def test_pages_that_need_an_operator_say_so(browser, make_server):
     server = make_server(with_admin_port(**{"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"})).start()
     visit(browser, wait_until_ready(server), "sessions")

@@ -96,7 +96,7 @@ macro_rules! asset {
     };
 }
 
-pub(crate) static CONSOLE: [ConsoleAsset; 19] = [
+pub(crate) static CONSOLE: [ConsoleAsset; 20] = [
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
     asset!("/console/style.css", "style.css", "text/css"),
@@ -112,6 +112,7 @@ pub(crate) static CONSOLE: [ConsoleAsset; 19] = [
     asset!("/console/node.js", "node.js", "text/javascript"),
     asset!("/console/node-history.js", "node-history.js", "text/javascript"),
     asset!("/console/overview.js", "overview.js", "text/javascript"),
+    asset!("/console/patch.js", "patch.js", "text/javascript"),
     asset!("/console/sessions.js", "sessions.js", "text/javascript"),
     asset!("/console/text.js", "text.js", "text/javascript"),
     asset!("/console/top.js", "top.js", "text/javascript"),
