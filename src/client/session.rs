@@ -8,6 +8,7 @@ use crate::frames::FrameSplitter;
 use crate::reply::{ClientReply, PendingRequest};
 use crate::sasl::SaslExchange;
 use falconer_wire::code::Code;
+use falconer_wire::feed::{self, FeedMessage, FeedRequest};
 use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::record::{ConnectRequest, ConnectResponse, xid};
 use falconer_wire::request::Request;
@@ -48,6 +49,11 @@ pub enum Incoming<'a, T> {
     Watch {
         event: WatchEvent<'a>,
         zxid: i64,
+    },
+    /// A message of the change feed, and the credit that it used.
+    Feed {
+        message: FeedMessage<'a>,
+        bytes: usize,
     },
 }
 
@@ -190,6 +196,13 @@ impl<T> SessionMachine<T> {
         self.queue(request, Some(context), now_ns)
     }
 
+    /// Queues a request that controls the change feed. Without a context, its reply is not passed to the caller.
+    pub fn send_feed(&mut self, request: &FeedRequest<'_>, context: Option<T>, now_ns: u64) {
+        let xid = self.take_xid();
+        request.encode_frame(xid, &mut self.output);
+        self.on_queued(PendingRequest { xid, opcode: request.opcode() }, context, now_ns);
+    }
+
     /// Queues a request to close the session.
     pub fn close(&mut self, now_ns: u64) {
         self.queue(&Request::CloseSession, None, now_ns);
@@ -197,21 +210,27 @@ impl<T> SessionMachine<T> {
     }
 
     fn queue(&mut self, request: &Request<'_>, context: Option<T>, now_ns: u64) -> i32 {
-        assert!(self.sasl.is_none(), "a request would be taken for a part of the SASL exchange");
         let xid = match request {
             Request::Ping => xid::PING,
             Request::Auth { .. } => xid::AUTH,
             Request::SetWatches(_) | Request::SetWatches2(_) => xid::SET_WATCHES,
-            _ => {
-                let next = self.next_xid;
-                self.next_xid = if next == i32::MAX { 1 } else { next + 1 };
-                next
-            }
+            _ => self.take_xid(),
         };
         request.encode_frame(xid, &mut self.output);
-        self.in_flight.push_back(InFlight { request: PendingRequest { xid, opcode: request.opcode() }, sent_ns: now_ns, context });
-        self.last_sent_ns = now_ns;
+        self.on_queued(PendingRequest { xid, opcode: request.opcode() }, context, now_ns);
         xid
+    }
+
+    fn take_xid(&mut self) -> i32 {
+        let xid = self.next_xid;
+        self.next_xid = if xid == i32::MAX { 1 } else { xid + 1 };
+        xid
+    }
+
+    fn on_queued(&mut self, request: PendingRequest, context: Option<T>, now_ns: u64) {
+        assert!(self.sasl.is_none(), "a request would be taken for a part of the SASL exchange");
+        self.in_flight.push_back(InFlight { request, sent_ns: now_ns, context });
+        self.last_sent_ns = now_ns;
     }
 
     /// Queues a ping if one is due, and detects timeouts. Call it several times per third of the session timeout.
@@ -296,6 +315,9 @@ impl<T> SessionMachine<T> {
     fn on_reply<'a>(&mut self, frame: &'a [u8]) -> Result<Option<Incoming<'a, T>>, SessionError> {
         let mut reader = JuteReader::new(frame);
         let ReplyHeader { xid, zxid, err } = ReplyHeader::decode(&mut reader)?;
+        if xid == feed::XID {
+            return Ok(Some(Incoming::Feed { message: FeedMessage::decode(&mut reader)?, bytes: frame.len() }));
+        }
         let before = self.ticket.last_zxid;
         let is_ordered = !matches!(xid, xid::NOTIFICATION | xid::PING | xid::AUTH);
         if is_ordered || !self.verifies_zxids {

@@ -81,6 +81,7 @@ impl<W: Workload> Worker<W> {
                     handle.meter.tally.events += 1;
                     workload.event(&mut handle, &event);
                 }
+                Incoming::Feed { .. } => {}
             }
         });
         self.open += opened;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// Delay between passes over the server list.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Identifies the call that a request belongs to, so that a late reply to an abandoned call is ignored.
 pub(super) type CallId = u64;
@@ -199,7 +199,7 @@ impl SessionDriver {
             Incoming::Watch { event, .. } => {
                 self.notify(listener, SessionEvent::Watch { kind: event.kind, path: self.shown_path(&event.path).into() })
             }
-            Incoming::Opened { .. } => {}
+            Incoming::Opened { .. } | Incoming::Feed { .. } => {}
         })?)
     }
 
@@ -220,6 +220,6 @@ impl SessionDriver {
 }
 
 /// Returns false if `timeout` passes first. A signal ends the wait early.
-fn wait_until_ready(socket: &TcpStream, direction: PollFlags, timeout: Duration) -> bool {
+pub(super) fn wait_until_ready(socket: &TcpStream, direction: PollFlags, timeout: Duration) -> bool {
     poll(&mut [PollFd::new(socket, direction)], Timespec::try_from(timeout).ok().as_ref()) != Ok(0)
 }
