@@ -7,7 +7,7 @@
     examples/events.py [ADDRESS] PATH trim
 
 Needs kazoo. Refuses to lose an event, to publish one twice, and to let a second handling go unnoticed. See
-docs/recipes/events.md; examples/events.rs is the same program in Rust, and both work with each other.
+docs/recipes/publish-subscribe.md; examples/events.rs is the same program in Rust, and both work with each other.
 """
 
 import sys

@@ -6,7 +6,7 @@
 //!     cargo run --example events -- [ADDRESS] PATH trim
 //!
 //! Events are never lost or published twice, and every redelivery is flagged. examples/events.py is an interoperable Python version.
-//! See docs/recipes/events.md.
+//! See docs/recipes/publish-subscribe.md.
 
 mod session;
 

@@ -15,3 +15,27 @@
 mod compat;
 
 pub use compat::*;
+
+/// A client of the change feed: every change below a path, once and in order, with its data and Stat.
+///
+/// ```no_run
+/// use falconer::feed::{FeedEvent, FeedOptions, FeedStart};
+///
+/// let mut feed = FeedOptions::new("zk1:2181,zk2:2181,zk3:2181", "/app").open(FeedStart::Snapshot)?;
+/// loop {
+///     match feed.recv()? {
+///         FeedEvent::Snapshot { nodes, .. } => println!("{} nodes exist", nodes.len()),
+///         FeedEvent::Changes { position, changes, .. } => println!("{} nodes changed at {position}", changes.len()),
+///         _ => {}
+///     }
+/// }
+/// # Ok::<(), falconer::feed::ConsumerError>(())
+/// ```
+///
+/// The consumer reconnects by itself. To continue after a restart of the application, save [`FeedEvent::position`](feed::FeedEvent::position)
+/// together with the results of the event, and start at that position.
+pub mod feed {
+    pub use falconer_cli::{ConsumerError, FeedConsumer, FeedOptions};
+    pub use falconer_client::{FeedEvent, NodeUpdate};
+    pub use falconer_wire::feed::{FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError};
+}

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
+use zookeeper_client as zk;
 
 fn example(name: &str) -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_falconer")).parent().expect("binaries have a folder").join("examples").join(name);
@@ -303,4 +304,44 @@ fn every_handler_sees_every_event_and_one_process_of_each_works() {
     question.wait_for_success();
     assert_eq!(question.printed("answer"), ["HOW MUCH?"]);
     Recipe::start("events", &server, &["/news", "trim"]).wait_for_success();
+}
+
+#[tokio::test]
+async fn the_feed_keeps_a_cache_and_a_total_exact_across_kills() {
+    const ORDERS: u32 = 30;
+    let (dir, port) = (data_dir(), free_port());
+    let mut server = Server::start(dir.path(), port);
+    let open = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
+    let mut client = zk::Client::connect(&server.address).await.unwrap();
+    client.create("/orders", b"", &open).await.unwrap();
+    client.create("/orders/0", b"1", &open).await.unwrap();
+    let cache = Recipe::start("feed_cache", &server, &["/orders"]);
+    let handle = |server: &Server| Recipe::start("feed_handler", server, &["/orders", "/ledger"]);
+    let mut handlers = [handle(&server), handle(&server)];
+    holds("both have their snapshot", || !cache.lines().is_empty() && handlers.iter().any(|handler| !handler.lines().is_empty()));
+    for order in 1..ORDERS {
+        // Every order has its own bit, so a lost and a repeated one cannot cancel out.
+        let mut multi = client.new_multi_writer();
+        multi.add_create(&format!("/orders/{order}"), (1u64 << order).to_string().as_bytes(), &open).unwrap();
+        multi.add_delete(&format!("/orders/{}", order - 1), None).unwrap();
+        multi.commit().await.unwrap();
+        if order % 8 == 0 {
+            handlers[0].signal("-KILL");
+            handlers[0] = handle(&server);
+        }
+        if order == ORDERS / 2 {
+            // The next changes happen while the cache is disconnected.
+            cache.signal("-STOP");
+            server = kill_and_restart(server, dir.path(), port);
+            client = zk::Client::connect(&server.address).await.unwrap();
+        }
+    }
+    cache.signal("-CONT");
+    let states: Vec<_> = (0..ORDERS).map(|order| format!(r#"{{"/orders":"","/orders/{order}":"{}"}}"#, 1u64 << order)).collect();
+    holds("the cache has caught up", || cache.lines().len() >= states.len());
+    assert_eq!(cache.lines(), states);
+    let total = ((1u64 << ORDERS) - 1).to_string();
+    holds("the last order is handled", || handlers.iter().any(|handler| !handler.printed(&format!("total {total} ")).is_empty()));
+    let client = zk::Client::connect(&server.address).await.unwrap();
+    assert_eq!(client.get_data("/ledger/total").await.unwrap().0, total.as_bytes());
 }

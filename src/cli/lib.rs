@@ -53,6 +53,7 @@ mod watch;
 pub use backup::{BackupCommand, run as backup};
 pub use certs::{Certs, run as certs};
 pub use client::Client;
+pub use connection::{ConsumerError, FeedConsumer, FeedOptions};
 pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
 pub use ensemble::{Ensemble, run as ensemble};

@@ -31,9 +31,9 @@ export function question(name, query) {
 }
 
 /** What the server sends; with a method other than GET something changes. */
-export async function call(url, { method = "GET", body, authorization: shown = authorization(), patience_ms = 20000 } = {}) {
+export async function call(url, { method = "GET", body, authorization: shown = authorization(), patience_ms = 20000, signal = AbortSignal.timeout(patience_ms) } = {}) {
   const headers = shown ? { Authorization: shown } : {};
-  const answer = await fetch(url, { method, body, headers, cache: "no-store", signal: AbortSignal.timeout(patience_ms) });
+  const answer = await fetch(url, { method, body, headers, cache: "no-store", signal });
   if (answer.ok) return answer;
   if (answer.status === 401) signOut();
   const text = await answer.text();
@@ -141,6 +141,7 @@ function open() {
   }
   document.title = name === "overview" ? "Falconer" : `${name[0].toUpperCase()}${name.slice(1)} – Falconer`;
   if (shown?.name !== name) {
+    shown?.page.pause?.();
     shown = { name, page: PAGES[name]() };
     main.replaceChildren(...shown.page.element.childNodes);
     scrollTo(0, 0);
@@ -184,5 +185,5 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   search.focus();
 });
-document.addEventListener("visibilitychange", () => document.hidden || refresh());
+document.addEventListener("visibilitychange", () => (document.hidden ? shown.page.pause?.() : refresh()));
 open();

@@ -15,7 +15,7 @@ const LABELS = {
   restore: "Restore of a backup requested",
 };
 
-function value(change) {
+export function changedValue(change) {
   if (change.acl) return h("pre", {}, change.acl.join("\n"));
   if (change.data_length === null) return null;
   if (change.data === null) return h("p.quiet", {}, `${bytes(change.data_length)}, too large to show here`);
@@ -27,7 +27,7 @@ function entry(change) {
   const { user, address, session, zxid, time_ms } = change;
   const client = [user || null, address ? `from ${address}` : null, `session ${session}`].filter(Boolean).join(" ");
   const details = `${new Date(time_ms).toLocaleString()}, zxid ${zxid}, ${session === "0x0" ? "by the server" : client}`;
-  return h("li", {}, h("b", {}, LABELS[change.change]), " ", h("small.quiet", {}, details), value(change));
+  return h("li", {}, h("b", {}, LABELS[change.change]), " ", h("small.quiet", {}, details), changedValue(change));
 }
 
 function list({ changes, total, since_ms }) {

@@ -3,10 +3,13 @@
 import { Refusal, ask, count, h, question, refresh as refreshPage, renew } from "./app.js";
 import { create, edit, permit, remove } from "./changes.js";
 import { isSignedIn, signIn } from "./identity.js";
+import { nodeFeed } from "./node-feed.js";
 import { nodeHistory } from "./node-history.js";
 import { about, below, link, parentOf } from "./node.js";
 
 const PAGE = 500;
+/** Changes that arrive within this time share one refresh. */
+const CHANGE_DELAY_MS = 250;
 
 /** The server gives names greater than this one: the wanted one itself is greater than all that is shorter. */
 const before = (name) => name && name.slice(0, -1) + String.fromCharCode(name.charCodeAt(name.length - 1) - 1) + "\u{ffff}";
@@ -32,7 +35,9 @@ export function tree() {
   const from = h("input.field", { type: "search", placeholder: "Go to a name", "aria-label": "Jump to the first child at or after a name", spellcheck: "false", autocapitalize: "none", hidden: true });
   const children = h("div");
   const details = h("div.details");
-  const history = h("div");
+  const history = h("div.details");
+  let feed = null;
+  let changeTimer = 0;
   const browser = h("div.browser", {}, h("div.card.children", {}, from, children), h("div.details", {}, details, history));
 
   /** Appends the names behind `after`; with `start` the list begins there. */
@@ -91,6 +96,19 @@ export function tree() {
     ];
   }
 
+  /** Every refresh also retries the feed. A hidden page has none, because a browser opens only a few connections to a server. */
+  function setLive(isReadable) {
+    if (isReadable && !document.hidden && browser.isConnected) feed.start();
+    else feed.stop();
+  }
+
+  function onChange() {
+    changeTimer ||= setTimeout(async () => {
+      await refreshPage();
+      changeTimer = 0;
+    }, CHANGE_DELAY_MS);
+  }
+
   async function refresh() {
     const [asked, number] = [path, ++requested];
     const isOutdated = () => {
@@ -102,7 +120,9 @@ export function tree() {
       answer = await ask(question("node", { path }));
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
-      if (isOutdated() || drawn === error.message) return;
+      if (isOutdated()) return;
+      setLive(error.status === 404);
+      if (drawn === error.message) return;
       [node, drawn, listed] = [null, error.message, { path: "" }];
       renew(where, crumbs(path));
       renew(details, h("section.card", {}, h("p", {}, error.message)));
@@ -111,7 +131,9 @@ export function tree() {
       return;
     }
     const now = JSON.stringify([answer, isSignedIn()]);
-    if (isOutdated() || now === drawn) return;
+    if (isOutdated()) return;
+    setLive(true);
+    if (now === drawn) return;
     [node, drawn] = [answer, now];
     renew(where, crumbs(path), h("div.actions", {}, actions()));
     renew(details, about(node, isSignedIn() ? { data: () => edit(node, refreshPage), acl: () => permit(node, refreshPage) } : null));
@@ -163,8 +185,11 @@ export function tree() {
     open(rest) {
       path = rest.length > 1 ? rest.replace(/\/$/, "") : "/";
       [drawn, from.value] = ["", ""];
-      history.replaceChildren(nodeHistory(path));
+      feed?.stop();
+      feed = nodeFeed(path, onChange);
+      history.replaceChildren(feed.element, nodeHistory(path));
     },
+    pause: () => feed.stop(),
     refresh,
   };
 }

@@ -8,6 +8,7 @@
 mod downloads;
 mod edits;
 mod ensemble;
+mod feed;
 mod guard;
 mod link;
 mod listener;
@@ -55,6 +56,7 @@ struct HttpState {
     downloads: Downloads,
     /// Allows one full tree traversal at a time.
     traversals: Arc<Semaphore>,
+    feed_consumers: Arc<Semaphore>,
     body_bytes_max: usize,
     /// Whether clients must authenticate, in which case only operators may see nodes and paths.
     enforces_authentication: bool,
@@ -84,6 +86,7 @@ pub fn start(
         client_address: config.tls_address().filter(|_| !config.client.uses_port()).unwrap_or(config.client_address()),
         operators: OperatorAuth::new(config),
         traversals: Arc::new(Semaphore::new(1)),
+        feed_consumers: Arc::new(Semaphore::new(feed::CONSUMERS_MAX)),
         body_bytes_max: config.client.frame_bytes_max,
         enforces_authentication: config.admits_nobody_unknown(),
     });

@@ -280,7 +280,7 @@ impl ShardDriver {
             CoreMessage::View(to) => drop(to.send(self.machine.state().clone())),
             CoreMessage::Admit { socket, peer, ids } => {
                 if let Some(conn) = self.admit(ring, socket, PortTransport::Plain, peer) {
-                    self.machine.identified(conn, ids);
+                    if ids.is_empty() { self.machine.anonymize(conn) } else { self.machine.identified(conn, ids) }
                 }
             }
             CoreMessage::Order(CoreControl::Evict) => {

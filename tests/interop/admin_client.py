@@ -1,6 +1,7 @@
 """Requests to a server's admin port, for tests."""
 
 import http.client
+import itertools
 import json
 from collections import namedtuple
 
@@ -18,13 +19,20 @@ def token(server):
     return {"Authorization": "Bearer " + (server.data_dir / "token").read_text()}
 
 
+def read_body(response):
+    """Returns the body, or the first event of an event stream, which does not end."""
+    if response.headers["Content-Type"] == "text/event-stream":
+        return b"".join(itertools.takewhile(bytes.strip, response))
+    return response.read()
+
+
 def request(server, method, path, headers=None, body=None, *, port=None, source="127.0.0.1"):
     port = port or server.settings["admin.serverPort"]
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20, source_address=(source, 0))
     try:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()
-        return Response(response.status, response.headers, response.read())
+        return Response(response.status, response.headers, read_body(response))
     finally:
         connection.close()
 

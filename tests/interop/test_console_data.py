@@ -178,6 +178,30 @@ def test_a_failed_request_is_reported_on_the_page(browser, console):
     assert client.get_data("/many")[0] == b"saved"
 
 
+def test_a_node_shows_its_changes_live(browser, console):
+    server, client = console
+    open_node(browser, server, "/live")
+    see(browser, "live", ".feed .pill")
+    client.create("/live", b"first")
+    client.set_data("/live", b"second")
+    client.delete("/live")
+    client.create("/live", b"\xff\x00")
+    client.create("/live/child", b"not shown")
+    see(browser, "ff 00", ".feed")
+    see(browser, "1 child")
+    server.kill()
+    see(browser, "reconnecting", ".feed .pill")
+    wire.open_session(server.start().port).set_data("/live", b"after the restart")
+    # The restart has replaced the token, so the console signs out and resumes anonymously.
+    see(browser, "after the restart", ".feed")
+    labels = [label.get_attribute("textContent") for label in browser.find_elements(By.CSS_SELECTOR, ".feed li b")]
+    assert labels == ["Data set", "Created", "Deleted", "Data set", "Created"]
+    browser.execute_script("scrollTo(0, 9999)")
+    shoot(browser, "node-live")
+    click(browser, "Sessions")
+    wire.eventually(lambda: "Connections: 1\n" in servers.four_letters(server.port, b"srvr"), within_s=10)
+
+
 def test_pages_that_need_an_operator_say_so(browser, make_server):
     server = make_server(with_admin_port(**{"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"})).start()
     visit(browser, wait_until_ready(server), "sessions")

@@ -1,4 +1,4 @@
-"""The events recipe in Python (docs/recipes/events.md), as its users run it: processes that die, and a server that is killed."""
+"""The events recipe in Python (docs/recipes/publish-subscribe.md), as its users run it: processes that die, and a server that is killed."""
 
 import subprocess
 import sys

@@ -9,6 +9,7 @@ import urllib.request
 
 import pytest
 import wire
+from admin_client import read_body
 from jsonschema import Draft202012Validator
 from test_admin import admin  # noqa: F401
 
@@ -28,6 +29,9 @@ ASKED = [
     ("get", "/api/node", {"path": "/a"}, None, 200),
     ("get", "/api/node", {"path": "/none"}, None, 404),
     ("get", "/api/node/history", {"path": "/a"}, None, 200),
+    ("get", "/api/feed", {"path": "/a", "recursive": "false", "from": "snapshot"}, None, 200),
+    ("get", "/api/feed", {"path": "a"}, None, 400),
+    ("get", "/api/feed", {"path": "/a", "from": "0x7fff00000000"}, None, 410),
     ("delete", "/api/sessions", {"id": "0x7fff"}, None, 404),
     ("get", "/api/children", {"path": "/", "after": "a", "limit": 1}, None, 200),
     ("get", "/api/search", {"path": "/a", "text": "N-", "limit": 5}, None, 200),
@@ -64,7 +68,7 @@ def ask(port, method, path, query, body, token):
     except urllib.error.HTTPError as error:
         answer = error
     with answer:
-        return answer.status, answer.headers["Content-Type"].split(";")[0], answer.read()
+        return answer.status, answer.headers["Content-Type"].split(";")[0], read_body(answer)
 
 
 def test_every_answer_is_described(admin):  # noqa: F811

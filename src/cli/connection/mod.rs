@@ -5,8 +5,10 @@
 
 mod dial;
 mod driver;
+mod feed;
 mod options;
 
+pub use feed::{ConsumerError, FeedConsumer, FeedOptions};
 pub use options::ConnectOptions;
 
 use crate::access::ClientSettings;
@@ -75,6 +77,12 @@ impl OwnedReply {
     }
 }
 
+/// Splits `HOST:PORT,...[/CHROOT]`. The chroot is empty or starts with `/`.
+fn split_chroot(address: &str) -> (&str, &str) {
+    let (servers, chroot) = address.split_at(address.find('/').unwrap_or(address.len()));
+    (servers, chroot.trim_end_matches('/'))
+}
+
 /// A client session, which may span several TCP connections.
 pub struct ClientConnection {
     access: ClientSettings,
@@ -89,10 +97,10 @@ pub struct ClientConnection {
 impl ClientConnection {
     /// Connects to the first reachable server in `HOST:PORT,...[/CHROOT]`. Ports are optional.
     pub fn open(access: &ClientSettings, timeout_s: u32) -> Result<ClientConnection, CliError> {
-        let (servers, chroot) = access.server.split_at(access.server.find('/').unwrap_or(access.server.len()));
+        let (servers, chroot) = split_chroot(&access.server);
         let (sender, incoming) = mpsc::channel();
         let timeout = Duration::from_secs(timeout_s.into());
-        let driver = SessionDriver::start(Dialer::new(servers, access)?, chroot.trim_end_matches('/'), timeout, sender)?;
+        let driver = SessionDriver::start(Dialer::new(servers, access)?, chroot, timeout, sender)?;
         let mut connection =
             ClientConnection { access: access.clone(), driver, incoming, last_call: 0, events: VecDeque::new(), has_pages: None };
         access.auth.iter().try_for_each(|auth| connection.authenticate(auth))?;

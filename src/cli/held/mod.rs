@@ -2,7 +2,9 @@
 //!
 //! The child is stopped before another client can acquire the same resource. It is never restarted; that is up to the caller.
 
+mod checkpoint;
 mod contender;
+mod follow;
 mod guard;
 mod lock;
 mod member;
@@ -28,17 +30,24 @@ use std::process::ExitCode;
 pub trait HoldCommand {
     fn to(&self) -> &ConnectOptions;
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError>;
+
+    fn execute(&self) -> Result<u8, CliError> {
+        hold_in_session(self)
+    }
 }
 
 /// Connects, runs the command and closes the session, which releases what it held immediately.
+fn hold_in_session(command: &(impl HoldCommand + ?Sized)) -> Result<u8, CliError> {
+    let mut connection = command.to().open()?;
+    connection.take_signals(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+    let done = command.hold(&mut connection);
+    connection.close();
+    done
+}
+
+/// Runs the command, and reports its error.
 pub fn run(command: &impl HoldCommand) -> ExitCode {
-    let done = command.to().open().and_then(|mut connection| {
-        connection.take_signals(&[SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
-        let done = command.hold(&mut connection);
-        connection.close();
-        done
-    });
-    match done {
+    match command.execute() {
         Ok(code) => code.into(),
         Err(CliError::Signal(number)) => ExitCode::from(128 + number as u8),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,

@@ -1,21 +1,31 @@
 //! `watch`: reports each change to a node or subtree, by printing it or by running a program.
 
+use super::checkpoint::Checkpoint;
+use super::follow::{FeedHandler, feed_error};
 use super::process_tree::{ProcessTree, was_killed};
-use super::{ChildProgram, HoldCommand, retry_on_disconnect, supervisor};
-use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
+use super::{ChildProgram, HoldCommand, hold_in_session, retry_on_disconnect, supervisor};
+use crate::connection::{ClientConnection, ConnectOptions, FeedOptions, SessionEvent};
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::{path, watch};
 use clap::Args;
+use falconer_client::parse_feed_start;
+use falconer_wire::feed::FeedStart;
 use falconer_wire::request::Request;
 use signal_hook::consts::SIGCHLD;
 use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::Duration;
 
 /// Print changes as they happen, or run a command for each.
 ///
 /// The command receives FALCONER_EVENT (NodeCreated, NodeDeleted, NodeDataChanged or NodeChildrenChanged) and FALCONER_PATH in its
 /// environment. Changes that occur while it runs are queued. After a reconnect, a Resumed event for the watched path signals that changes
 /// may have been missed.
+///
+/// With --from or --checkpoint, the changes come from Falconer's change feed and none is missed. The events are then NodeCreated,
+/// NodeDeleted, NodeDataChanged, NodeAclChanged, NodeRevoked and NodeExisting. The command also receives FALCONER_ZXID, and the node's data
+/// on its standard input.
 #[derive(Args, Debug)]
 pub struct WatchArgs {
     /// Path of the node to watch.
@@ -27,6 +37,12 @@ pub struct WatchArgs {
     /// Exit after the first change.
     #[arg(short = '1', long)]
     once: bool,
+    /// Follow the change feed from: now, snapshot (the existing nodes first), a zxid or a position (the changes after it).
+    #[arg(long, value_name = "START", value_parser = parse_feed_start)]
+    from: Option<FeedStart>,
+    /// Record each finished change in this file. If the file exists, continue from there instead of --from.
+    #[arg(long, value_name = "FILE")]
+    checkpoint: Option<PathBuf>,
     /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
@@ -39,6 +55,10 @@ pub struct WatchArgs {
 impl HoldCommand for WatchArgs {
     fn to(&self) -> &ConnectOptions {
         &self.to
+    }
+
+    fn execute(&self) -> Result<u8, CliError> {
+        if self.from.is_some() || self.checkpoint.is_some() { self.follow() } else { hold_in_session(self) }
     }
 
     fn hold(&self, to: &mut ClientConnection) -> Result<u8, CliError> {
@@ -68,6 +88,16 @@ impl HoldCommand for WatchArgs {
 }
 
 impl WatchArgs {
+    fn follow(&self) -> Result<u8, CliError> {
+        let checkpoint = self.checkpoint.as_ref().map(|file| Checkpoint::lock(file, &self.path, self.recursive)).transpose()?;
+        let saved = checkpoint.as_ref().map(Checkpoint::load).transpose()?.flatten();
+        let (start, skip) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), 0));
+        let options = FeedOptions::with_access(self.to.access()?, &self.path).recursive(self.recursive);
+        let options = options.timeout(Duration::from_secs(self.to.timeout_s().into()));
+        let mut feed = options.open(start).map_err(|error| feed_error(error, saved.is_some()))?;
+        FeedHandler::new(&self.program.words, self.json, checkpoint)?.run(&mut feed, start, skip, self.once)
+    }
+
     fn set(&self, to: &mut ClientConnection) -> Result<(), CliError> {
         let mode = i32::from(self.recursive);
         retry_on_disconnect(to, |to| to.call(&Request::AddWatch { path: to.full_path(&self.path).into(), mode }, &self.path).map(drop))

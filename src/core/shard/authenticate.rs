@@ -48,6 +48,11 @@ impl Shard {
         });
     }
 
+    /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only what everyone may read.
+    pub fn anonymize(&mut self, id: ConnId) {
+        self.with_conn(id, |_, conn| conn.ids = Rc::default());
+    }
+
     /// Adds identities to the connection. If they would exceed its limit, changes nothing and returns their total size as the error.
     fn add_identities(&mut self, conn: &mut ClientConn, added: Vec<AuthId>) -> Result<(), usize> {
         let ids = conn.ids.with(added);

@@ -150,7 +150,7 @@ fn decode_response(op: i32, reply: &[u8]) -> Result<Response<'_>, Code> {
     Response::decode(op, &mut reader).map_err(|_| Code::MARSHALLING_ERROR)
 }
 
-fn stat_json(stat: &Stat) -> Value {
+pub(super) fn stat_json(stat: &Stat) -> Value {
     json!({
         "czxid": stat.czxid,
         "mzxid": stat.mzxid,

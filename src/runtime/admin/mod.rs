@@ -8,6 +8,7 @@ pub mod commands;
 pub mod date;
 pub mod dump;
 pub(crate) mod escape;
+pub(crate) mod feed_events;
 pub mod findings;
 pub mod fourletter;
 pub mod history;

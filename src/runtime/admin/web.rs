@@ -96,7 +96,7 @@ macro_rules! asset {
     };
 }
 
-pub(crate) static CONSOLE: [ConsoleAsset; 20] = [
+pub(crate) static CONSOLE: [ConsoleAsset; 21] = [
     asset!("/", "index.html", "text/html"),
     asset!("/console/falcon.svg", "falcon.svg", "image/svg+xml"),
     asset!("/console/style.css", "style.css", "text/css"),
@@ -110,6 +110,7 @@ pub(crate) static CONSOLE: [ConsoleAsset; 20] = [
     asset!("/console/identity.js", "identity.js", "text/javascript"),
     asset!("/console/members.js", "members.js", "text/javascript"),
     asset!("/console/node.js", "node.js", "text/javascript"),
+    asset!("/console/node-feed.js", "node-feed.js", "text/javascript"),
     asset!("/console/node-history.js", "node-history.js", "text/javascript"),
     asset!("/console/overview.js", "overview.js", "text/javascript"),
     asset!("/console/patch.js", "patch.js", "text/javascript"),

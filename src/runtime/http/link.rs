@@ -28,12 +28,18 @@ pub struct InternalResponse {
     pub record: Result<Vec<u8>, Code>,
 }
 
+/// Returns a blocking connection to a shard, before the handshake.
+pub(super) fn connect(call: &Call) -> io::Result<Pair> {
+    let (server, (ours, theirs)) = (&call.state.server, Pair::pair()?);
+    let core = server.admission.place(server.shards - 1);
+    server.cores[core].post(CoreMessage::Admit { socket: theirs.into(), peer: call.peer, ids: call.ids.clone() });
+    Ok(ours)
+}
+
 impl InternalClient {
     /// Connects to a shard. The server clamps the session timeout `timeout_ms` to its limits.
     pub(super) fn open(call: &Call, ticket: SessionTicket, timeout_ms: u32) -> io::Result<InternalClient> {
-        let (server, (ours, theirs)) = (&call.state.server, Pair::pair()?);
-        let core = server.admission.place(server.shards - 1);
-        server.cores[core].post(CoreMessage::Admit { socket: theirs.into(), peer: call.peer, ids: call.ids.clone() });
+        let ours = connect(call)?;
         ours.set_nonblocking(true)?;
         let stream = UnixStream::from_std(ours)?;
         Ok(InternalClient { stream, session: ClientSession::new(ticket, timeout_ms), bytes: vec![0; 64 << 10] })

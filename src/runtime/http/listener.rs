@@ -28,7 +28,7 @@ use tokio_rustls::LazyConfigAcceptor;
 /// Maximum number of open connections per listener.
 const CONNECTIONS_MAX: usize = 128;
 /// Maximum number of requests in progress per listener, not counting probes. Further ones wait.
-const REQUESTS_MAX: usize = 64;
+pub(super) const REQUESTS_MAX: usize = 64;
 const _: () = assert!(REQUESTS_MAX < CONNECTIONS_MAX);
 /// How long to retry a port that is in use. A server that has just stopped may still hold it.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -135,6 +135,8 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 async fn serve(socket: TcpStream, connection: Arc<Connection>, state: Arc<HttpState>, router: Router, plaintext: Router) {
     let (mut first, idle) = ([0], state.idle_timeout());
     let Ok(Ok(1)) = timeout(idle, socket.peek(&mut first)).await else { return };
+    // Events of the change feed must not wait for the acknowledgement of earlier ones.
+    let _ = socket.set_nodelay(true);
     let mut socket = TimeoutStream::new(socket);
     socket.set_write_timeout(Some(idle));
     let socket = Box::pin(socket);

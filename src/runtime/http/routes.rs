@@ -2,7 +2,7 @@
 
 use super::guard::Call;
 use super::listener::Connection;
-use super::{HttpState, downloads, edits, ensemble, pages, restore, sessions, tree};
+use super::{HttpState, downloads, edits, ensemble, feed, pages, restore, sessions, tree};
 use crate::admin::commands::{self, RequiredBody};
 use crate::admin::rights::Right;
 use crate::admin::web::{self, AdminDownload, HttpResponse, Page};
@@ -41,6 +41,7 @@ fn routes() -> Vec<Route> {
         route(GET, "/api/children", Right::Read, tree::children),
         route(GET, "/api/search", Right::Read, tree::search),
         route(GET, "/api/size", Right::Read, tree::size),
+        route(GET, "/api/feed", Right::Read, feed::stream),
         route(GET, "/api/identity", Right::Operator, tree::identity),
         route(MethodFilter::POST, "/api/node", Right::Operator, edits::write),
         route(MethodFilter::PUT, "/api/node", Right::Operator, edits::write),

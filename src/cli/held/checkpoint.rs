@@ -1,0 +1,75 @@
+//! The checkpoint file of `watch`, which records how far the feed has been processed.
+//!
+//! The file is replaced atomically and durably. A lock on `FILE.lock` keeps a second process from handling the same changes.
+
+use crate::error::CliError;
+use falconer_client::parse_feed_start;
+use falconer_wire::feed::FeedStart;
+use serde::{Deserialize, Serialize};
+use std::fmt::Display;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Record {
+    path: String,
+    recursive: bool,
+    /// A position or a zxid.
+    after: String,
+    /// Number of finished changes in the first transaction that follows `after`.
+    done: usize,
+}
+
+pub(super) struct Checkpoint {
+    file: PathBuf,
+    path: String,
+    recursive: bool,
+    _lock: File,
+}
+
+impl Checkpoint {
+    /// Locks the checkpoint of the feed of `path`. The file need not exist.
+    pub fn lock(file: &Path, path: &str, recursive: bool) -> Result<Checkpoint, CliError> {
+        let lock = File::create(file.with_added_extension("lock")).map_err(|error| failed(file, error))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => failed(file, "another process is using it"),
+            TryLockError::Error(error) => failed(file, error),
+        })?;
+        Ok(Checkpoint { file: file.into(), path: path.into(), recursive, _lock: lock })
+    }
+
+    /// Returns the start of the feed and the number of changes to skip, or `None` if the file does not exist.
+    pub fn load(&self) -> Result<Option<(FeedStart, usize)>, CliError> {
+        let text = match fs::read(&self.file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(|error| failed(&self.file, error))?,
+        };
+        let invalid = |why: &dyn Display| CliError::Usage(format!("{} is not a checkpoint file: {why}", self.file.display()));
+        let Record { path, recursive, after, done } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
+        if path != self.path || recursive != self.recursive {
+            let (file, flag) = (self.file.display(), if recursive { "-R " } else { "" });
+            return Err(CliError::Usage(format!("{file} is the checkpoint of `watch {flag}{path}`; use another file")));
+        }
+        Ok(Some((parse_feed_start(&after).map_err(|why| invalid(&why))?, done)))
+    }
+
+    pub fn save(&self, after: &str, done: usize) -> Result<(), CliError> {
+        let record = Record { path: self.path.clone(), recursive: self.recursive, after: after.into(), done };
+        self.replace(&record).map_err(|error| failed(&self.file, error))
+    }
+
+    fn replace(&self, record: &Record) -> io::Result<()> {
+        let temporary = self.file.with_added_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &self.file)?;
+        File::open(self.file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()
+    }
+}
+
+fn failed(file: &Path, why: impl Display) -> CliError {
+    CliError::Failed(format!("cannot use the checkpoint {}: {why}", file.display()))
+}

@@ -1,0 +1,172 @@
+//! `watch --from`: reports the changes of the change feed, and records each finished one in the checkpoint.
+//!
+//! A change is recorded after it has been handled. A crash in between repeats that one change.
+
+use super::checkpoint::Checkpoint;
+use super::process_tree::{ProcessTree, was_killed};
+use super::supervisor;
+use crate::connection::{ConsumerError, FeedConsumer};
+use crate::error::CliError;
+use crate::output::{CommandOutput, NodeDataJson, NodeJson};
+use falconer_client::{FeedEvent, NodeUpdate};
+use falconer_runtime::logging::tell_line;
+use falconer_wire::feed::{FeedChangeKind, FeedPosition, FeedStart};
+use serde::Serialize;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::Stdio;
+use std::time::Duration;
+
+/// Longest delay before a signal is noticed.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct ChangeJson<'a> {
+    event: &'static str,
+    zxid: String,
+    /// Absent for the nodes of a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<i64>,
+    #[serde(flatten)]
+    node: NodeJson<'a>,
+}
+
+/// Handles the events of one feed.
+pub(super) struct FeedHandler<'a> {
+    /// The command to run for each change. If it is empty, changes are printed.
+    program: &'a [OsString],
+    out: CommandOutput,
+    checkpoint: Option<Checkpoint>,
+    signals: Signals,
+    /// A signal that arrived while the program ran.
+    stop_signal: Option<i32>,
+}
+
+impl<'a> FeedHandler<'a> {
+    pub fn new(program: &'a [OsString], json: bool, checkpoint: Option<Checkpoint>) -> Result<FeedHandler<'a>, CliError> {
+        let signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
+        Ok(FeedHandler { program, out: CommandOutput::new(json, false), checkpoint, signals, stop_signal: None })
+    }
+
+    /// Handles the feed, which begins at `start`, except for its first `skip` changes. Returns the exit code.
+    pub fn run(&mut self, feed: &mut FeedConsumer, start: FeedStart, mut skip: usize, once: bool) -> Result<u8, CliError> {
+        let mut previous = if let FeedStart::Position(position) = start { Some(position) } else { None };
+        let mut is_connected = true;
+        loop {
+            self.check_signals()?;
+            let Some(event) = feed.recv_timeout(SIGNAL_INTERVAL).map_err(|error| feed_error(error, self.checkpoint.is_some()))? else {
+                continue;
+            };
+            match (&event, std::mem::replace(&mut is_connected, event.position().is_some())) {
+                (FeedEvent::Disconnected { reason }, _) => tell_line!("disconnected, retrying: {reason}"),
+                (_, false) => tell_line!("reconnected"),
+                (_, true) => {}
+            }
+            let Some(position) = event.position() else { continue };
+            match event {
+                FeedEvent::Snapshot { nodes, .. } => {
+                    for node in &nodes {
+                        if let code @ 1.. = self.handle(node, position, None)? {
+                            return Ok(code);
+                        }
+                    }
+                    self.save(&position.to_string(), 0)?;
+                }
+                FeedEvent::Changes { time_ms, changes, .. } => {
+                    // A feed that starts now or at a zxid may have no position before its first transaction.
+                    let before = previous.map_or_else(|| position.zxid.previous().to_string(), |previous| previous.to_string());
+                    if previous.is_none() && skip == 0 {
+                        self.save(&before, 0)?;
+                    }
+                    for (index, change) in changes.iter().enumerate().skip(std::mem::take(&mut skip)) {
+                        if let code @ 1.. = self.handle(change, position, Some(time_ms))? {
+                            return Ok(code);
+                        }
+                        match index + 1 {
+                            done if done < changes.len() => self.save(&before, done)?,
+                            _ => self.save(&position.to_string(), 0)?,
+                        }
+                        if once {
+                            return Ok(0);
+                        }
+                    }
+                }
+                _ => self.save(&position.to_string(), skip)?,
+            }
+            previous = Some(position);
+        }
+    }
+
+    fn save(&self, after: &str, done: usize) -> Result<(), CliError> {
+        self.checkpoint.as_ref().map_or(Ok(()), |checkpoint| checkpoint.save(after, done))
+    }
+
+    fn check_signals(&mut self) -> Result<(), CliError> {
+        let signal = self.stop_signal.or_else(|| self.signals.pending().find(|signal| *signal != SIGCHLD));
+        signal.map_or(Ok(()), |signal| Err(CliError::Signal(signal)))
+    }
+
+    /// Prints the change, or runs the program and returns its exit code.
+    fn handle(&mut self, change: &NodeUpdate, position: FeedPosition, time_ms: Option<i64>) -> Result<u8, CliError> {
+        self.check_signals()?;
+        let (event, zxid, path) = (event_name(change.kind), position.zxid.to_string(), change.path.as_str());
+        if !self.program.is_empty() {
+            let environment = [("FALCONER_EVENT", event), ("FALCONER_PATH", path), ("FALCONER_ZXID", &zxid)];
+            return self.run_program(environment, change.data.clone().unwrap_or_default());
+        }
+        let data = change.stat.map(|_| NodeDataJson::of(change.data.as_deref()));
+        let record = ChangeJson { event, zxid, time_ms, node: NodeJson { path, data, stat: change.stat.as_ref().map(Into::into) } };
+        self.out.result(&record, format_args!("{} {event} {path}", record.zxid)).map(|()| 0)
+    }
+
+    /// Runs the program with `input` on its standard input, and passes signals on to it.
+    fn run_program(&mut self, environment: [(&str, &str); 3], input: Vec<u8>) -> Result<u8, CliError> {
+        let mut command = supervisor::command(self.program, false);
+        let (mut tree, stdin) = match ProcessTree::spawn(command.envs(environment).stdin(Stdio::piped())) {
+            Ok(started) => started,
+            Err(error) => return Ok(supervisor::not_started(&self.program[0], &error)),
+        };
+        if let Some(mut stdin) = stdin {
+            // The program may read slowly or not at all.
+            std::thread::Builder::new().name("input".into()).spawn(move || drop(stdin.write_all(&input)))?;
+        }
+        loop {
+            if let Some(code) = tree.exit_code() {
+                if was_killed(code) {
+                    tree.kill();
+                }
+                return Ok(code);
+            }
+            for signal in self.signals.wait().filter(|signal| *signal != SIGCHLD) {
+                tree.signal(signal);
+                self.stop_signal = Some(signal);
+            }
+        }
+    }
+}
+
+/// Uses ZooKeeper's name where there is a corresponding watch event.
+fn event_name(kind: FeedChangeKind) -> &'static str {
+    match kind {
+        FeedChangeKind::Created => "NodeCreated",
+        FeedChangeKind::Deleted => "NodeDeleted",
+        FeedChangeKind::DataChanged => "NodeDataChanged",
+        FeedChangeKind::AclChanged => "NodeAclChanged",
+        FeedChangeKind::Revoked => "NodeRevoked",
+        FeedChangeKind::Existing => "NodeExisting",
+    }
+}
+
+pub(super) fn feed_error(error: ConsumerError, has_checkpoint: bool) -> CliError {
+    match error {
+        ConsumerError::Invalid(why) => CliError::Usage(why),
+        ConsumerError::Unreachable(why) => CliError::NoServer(why),
+        ConsumerError::Rejected(why) => CliError::Failed(why),
+        ConsumerError::PositionLost(why) => {
+            let first = if has_checkpoint { "delete the checkpoint and " } else { "" };
+            CliError::Gone(format!("{why}; to continue from the current nodes, {first}use --from snapshot"))
+        }
+    }
+}

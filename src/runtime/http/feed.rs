@@ -1,0 +1,218 @@
+//! Serves the change feed as server-sent events.
+//!
+//! Each consumer is an ordinary client session with the caller's address and identities, so ACLs and the limits on clients apply. It has
+//! its own thread, so rendering a large transaction does not delay probes. The session gets credit only for events that the response has
+//! taken, which bounds the memory of a slow consumer.
+
+use super::guard::Call;
+use super::listener::REQUESTS_MAX;
+use super::{Outcome, link};
+use crate::admin::feed_events::{self, FeedEvents};
+use crate::admin::web::HttpResponse;
+use axum::response::{IntoResponse, Response};
+use falconer_client::{Incoming, SessionMachine, parse_feed_start};
+use falconer_core::tree::path;
+use falconer_wire::code::Code;
+use falconer_wire::feed::{FeedParams, FeedRequest, FeedStart};
+use hyper::body::{Body, Bytes, Frame};
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+/// Maximum number of concurrent consumers. Each counts as a request in progress, and the other routes keep the rest.
+pub(super) const CONSUMERS_MAX: usize = REQUESTS_MAX / 2;
+const CREDIT_BYTES: u32 = 256 << 10;
+const SESSION_MS: u32 = 30_000;
+/// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller has disconnected.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+pub async fn stream(call: Call) -> Outcome<Response> {
+    let (path, recursive, start) = parameters(&call).map_err(|why| HttpResponse::refusal(400, &why))?;
+    call.state.view().await?;
+    let busy = |_| HttpResponse::refusal(429, &format!("This server already has {CONSUMERS_MAX} feed consumers over HTTP."));
+    let permit = call.state.feed_consumers.clone().try_acquire_owned().map_err(busy)?;
+    let socket = link::connect(&call).map_err(unavailable)?;
+    let (to, mut chunks) = mpsc::channel(1);
+    let mut relay = FeedRelay {
+        socket,
+        session: SessionMachine::new(SESSION_MS, 0),
+        epoch: Instant::now(),
+        buffer: vec![0; 64 << 10],
+        events: FeedEvents::new(start),
+        used_bytes: 0,
+        to,
+        runtime: Handle::current(),
+    };
+    let params = FeedParams { path: &path, recursive, start, credit_bytes: CREDIT_BYTES, progress_ms: 0 };
+    relay.session.send_feed(&FeedRequest::Start(params), Some(()), 0);
+    let run = move || {
+        let _permit = permit;
+        relay.run()
+    };
+    let (outcome, ended) = oneshot::channel();
+    thread::Builder::new().name("http-feed".into()).spawn(move || drop(outcome.send(run()))).map_err(unavailable)?;
+    // An error before the first event is reported with a status code.
+    let Some(first) = chunks.recv().await else {
+        let refusal = ended.await.ok().flatten().unwrap_or_else(|| unavailable("the session ended"));
+        if refusal.status == 403 {
+            call.audit("feed", &[], false);
+        }
+        return Err(refusal);
+    };
+    let head = HttpResponse { status: 200, content_type: "text/event-stream", body: String::new() };
+    Ok(head.into_response().map(|_| axum::body::Body::new(EventBody { first: Some(first), chunks })))
+}
+
+/// Returns the path, whether descendants are included, and the start. `Last-Event-ID` overrides `from`, because a browser reconnects to
+/// the original URL.
+fn parameters(call: &Call) -> Result<(String, bool, FeedStart), String> {
+    let path = call.parameter("path");
+    if !path::validate(&path) {
+        return Err("The parameter path must be a valid path, such as path=/app.".into());
+    }
+    let recursive = match call.parameter("recursive").as_str() {
+        "" | "true" => true,
+        "false" => false,
+        other => return Err(format!("Invalid recursive={other}: expected true or false.")),
+    };
+    let last_id = call.head.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes())).filter(|id| !id.is_empty());
+    let start = match (last_id, call.parameter("from")) {
+        (Some(id), _) => FeedStart::Position(id.parse().map_err(|why| format!("Invalid Last-Event-ID: {why}."))?),
+        (None, from) if from.is_empty() => FeedStart::Now,
+        (None, from) => parse_feed_start(&from).map_err(|why| format!("Invalid from={from}: {why}."))?,
+    };
+    Ok((path, recursive, start))
+}
+
+fn unavailable(why: impl Display) -> HttpResponse {
+    HttpResponse::refusal(503, &format!("This server cannot provide the feed at the moment: {why}."))
+}
+
+fn rejection(code: Code) -> HttpResponse {
+    match code {
+        Code::NO_AUTH => HttpResponse::refusal(403, "The node's ACL denies read access."),
+        Code::SYSTEM_ERROR => HttpResponse::refusal(429, "This server has reached its limit on watches."),
+        code => unavailable(code.name()),
+    }
+}
+
+struct EventBody {
+    first: Option<Bytes>,
+    chunks: mpsc::Receiver<Bytes>,
+}
+
+impl Body for EventBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let chunk = match self.first.take() {
+            None => self.chunks.poll_recv(context),
+            first => Poll::Ready(first),
+        };
+        chunk.map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    }
+}
+
+/// Moves one consumer's events from its session to its response.
+struct FeedRelay {
+    socket: UnixStream,
+    session: SessionMachine<()>,
+    /// Time 0 of the session's clock.
+    epoch: Instant,
+    buffer: Vec<u8>,
+    events: FeedEvents,
+    /// Credit that the shard has used and that has not been granted again.
+    used_bytes: usize,
+    to: mpsc::Sender<Bytes>,
+    runtime: Handle,
+}
+
+impl FeedRelay {
+    /// Runs until the feed ends or the caller disconnects. Returns the error response if the feed ended before its first event.
+    fn run(mut self) -> Option<HttpResponse> {
+        let mut last_sent = None;
+        let refusal = self.relay(&mut last_sent).err();
+        let has_begun = last_sent.is_some() || !self.events.is_empty();
+        // After any other error the stream simply ends, and the consumer resumes it.
+        if let Some(refusal) = refusal.as_ref().filter(|refusal| refusal.status == 410) {
+            self.events.end(refusal);
+        }
+        let last = self.events.take();
+        self.close_session();
+        if !has_begun {
+            return refusal;
+        }
+        // Fails if the caller has disconnected, or has stalled until the write deadline.
+        let _ = self.to.blocking_send(last.into());
+        None
+    }
+
+    fn relay(&mut self, last_sent: &mut Option<Instant>) -> Outcome<()> {
+        self.socket.set_read_timeout(Some(POLL_INTERVAL)).map_err(unavailable)?;
+        self.socket.set_write_timeout(Some(Duration::from_millis(SESSION_MS.into()))).map_err(unavailable)?;
+        while !self.to.is_closed() {
+            self.session.tick(self.now_ns(), SESSION_MS.into()).map_err(unavailable)?;
+            self.exchange()?;
+            if self.events.is_empty() && last_sent.is_some_and(|sent| sent.elapsed() >= KEEP_ALIVE_INTERVAL) {
+                self.events.keep_alive();
+            }
+            if !self.events.is_empty()
+                && let Ok(Ok(permit)) = self.runtime.block_on(async { timeout(POLL_INTERVAL, self.to.reserve()).await })
+            {
+                permit.send(self.events.take().into());
+                *last_sent = Some(Instant::now());
+            }
+            if self.events.is_empty() && self.used_bytes >= CREDIT_BYTES as usize / 2 {
+                let bytes = std::mem::take(&mut self.used_bytes) as u32;
+                self.session.send_feed(&FeedRequest::Credit { bytes }, None, self.now_ns());
+            }
+        }
+        Ok(())
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.epoch.elapsed().as_nanos() as u64
+    }
+
+    /// Sends the queued requests, and processes one read from the shard.
+    fn exchange(&mut self) -> Outcome<()> {
+        let FeedRelay { socket, session, buffer, events, used_bytes, .. } = self;
+        socket.write_all(&std::mem::take(session.output())).map_err(unavailable)?;
+        let count = match socket.read(buffer) {
+            Ok(count @ 1..) => count,
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
+            _ => return Err(unavailable("it closed the session's connection; see the server log")),
+        };
+        let mut outcome = Ok(());
+        let received = session.receive(&buffer[..count], |_, incoming| match incoming {
+            Incoming::Reply(reply, ()) if !reply.is_ok() => outcome = Err(rejection(reply.err)),
+            Incoming::Feed { message, bytes } => {
+                *used_bytes += bytes;
+                if let Err(error) = events.add(message) {
+                    outcome = Err(feed_events::refusal(error));
+                }
+            }
+            _ => {}
+        });
+        outcome.and(received.map_err(unavailable))
+    }
+
+    /// If the session cannot be closed within a few poll intervals, it expires.
+    fn close_session(&mut self) {
+        let deadline = Instant::now() + POLL_INTERVAL * 5;
+        if self.session.timeout_ms().is_some() {
+            self.session.close(self.now_ns());
+            while !self.session.is_closed() && Instant::now() < deadline && self.exchange().is_ok() {}
+        }
+    }
+}
