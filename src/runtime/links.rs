@@ -36,8 +36,9 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Deadline for the TLS and peer handshakes together. Assumes that both ends are on the same network.
+/// Deadline for the TLS and peer handshakes together. It doubles whenever this server's own attempt is late, until a link comes up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
 
 /// An authenticated connection to a peer.
 pub struct PeerLink {
@@ -66,7 +67,7 @@ pub struct PeerConnectorConfig {
     pub credentials: Arc<SharedPeerCredentials>,
     /// `reconfigEnabled`: servers outside the membership may join, subject to admission.
     pub takes_new: bool,
-    /// A link that receives nothing for this long is closed.
+    /// A link that receives nothing for this long is closed, unless the replication layer allows more.
     pub silence_ms: u64,
 }
 
@@ -124,6 +125,7 @@ struct ConnectorState {
     takes_new: bool,
     credentials: Arc<SharedPeerCredentials>,
     silence: Duration,
+    handshake_timeout: Mutex<Duration>,
     identity: Arc<SharedClusterState>,
     established: Box<dyn Fn(PeerLink) + Send + Sync>,
     complaints: Mutex<LinkFailureThrottle>,
@@ -156,6 +158,14 @@ impl ConnectorState {
 
     fn unreachable(&self) -> MutexGuard<'_, BTreeSet<u16>> {
         self.unreachable.lock().expect("lock is not poisoned")
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        *self.handshake_timeout.lock().expect("lock is not poisoned")
+    }
+
+    fn set_handshake_timeout(&self, timeout: Duration) {
+        *self.handshake_timeout.lock().expect("lock is not poisoned") = timeout.min(HANDSHAKE_TIMEOUT_MAX);
     }
 
     /// Returns true if connections with `address` are allowed.
@@ -192,6 +202,7 @@ impl ConnectorState {
         let peer = established.peer;
         self.reset_failure_throttle(LinkFailureSource::Server(peer.server));
         self.unreachable().remove(&peer.server);
+        self.set_handshake_timeout(HANDSHAKE_TIMEOUT);
         if self.is_stopped() {
             return;
         }
@@ -247,6 +258,7 @@ impl PeerConnector {
             takes_new: config.takes_new,
             credentials: config.credentials,
             silence: Duration::from_millis(config.silence_ms),
+            handshake_timeout: Mutex::new(HANDSHAKE_TIMEOUT),
             identity,
             established: Box::new(established),
             complaints: Mutex::default(),

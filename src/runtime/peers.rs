@@ -13,7 +13,9 @@ use crate::links::{LinkAdmission, PeerAddress, PeerConnector, PeerCredentials, P
 use crate::peer_queries::{IncomingQuery, LinkQueries, QueryAction};
 use crate::ring::{IoEvent, IoRing, PIECES_MAX, SendBuffer, SocketToken};
 use falconer_auth::tls::{PeerTlsSession, TlsSessionError};
-use falconer_core::peer::{FrameMac, FrameReceiver, PING, PeerFrameError, ReceiveBuffers, ReplicationView, frame_around};
+use falconer_core::peer::{
+    FrameMac, FrameReceiver, PING, PeerFrameError, Reassembly, ReceiveBuffers, ReplicationView, SendQueue, frame_around,
+};
 use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_QUEUE_BYTES_MAX;
@@ -24,8 +26,10 @@ use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
-/// Target size of one send. A single message may exceed it.
-const SEND_BYTES: usize = 1 << 20;
+/// Unsent bytes that the kernel may buffer for a link. Heartbeats cannot overtake these.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The messages of one send. Each may need four buffers.
+const SEND_MESSAGES_MAX: usize = PIECES_MAX / 4 - 1;
 /// Message heads longer than this are sent in place instead of being copied.
 const COPIED_BYTES_MAX: usize = 4096;
 /// Interval between checks for changed certificates.
@@ -43,9 +47,8 @@ struct PeerConn {
     receiver: FrameReceiver,
     /// The TLS session and its receive buffer. `seal` and `receiver` see only plaintext.
     tls: Option<(Box<PeerTlsSession>, Vec<u8>)>,
-    queue: VecDeque<EncodedPeerMessage>,
-    /// Bytes queued or being sent.
-    queued_bytes: usize,
+    queue: SendQueue,
+    fragments: Reassembly,
     sending_bytes: usize,
     sending: bool,
     receiving: bool,
@@ -56,6 +59,8 @@ struct PeerConn {
     /// Number of received messages still in the event queue.
     unread: usize,
     received: bool,
+    /// Part of a message has arrived since the pipeline was last told.
+    has_partial_message: bool,
     last_received_ms: u64,
     last_sent_ms: u64,
 }
@@ -72,7 +77,9 @@ pub struct PeerLinkDriver {
     last_query_id: u64,
     /// Peers whose `Down` event was consumed in this iteration. Pending effects for the old link must not reach a new one.
     down_this_iteration: BTreeSet<u16>,
+    /// The current link timeout, and the ping interval, which follows the configured one.
     silence_ms: u64,
+    ping_ms: u64,
     now_ms: u64,
     /// The credentials that certificates were last verified against.
     verified_with: Option<Arc<PeerCredentials>>,
@@ -92,6 +99,7 @@ impl PeerLinkDriver {
             last_query_id: 0,
             down_this_iteration: BTreeSet::new(),
             silence_ms,
+            ping_ms: silence_ms / PINGS_PER_TIMEOUT,
             now_ms: 0,
             verified_with: None,
             next_certificate_check_ms: 0,
@@ -108,6 +116,9 @@ impl PeerLinkDriver {
         }
         tracing::info!(peer, run = format_args!("{incarnation:032x}"), "peer link up");
         self.links.linked(peer);
+        if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(peer, %error, "cannot limit the send buffer of a peer link");
+        }
         self.generation = (self.generation + 1) & 0x0fff_ffff;
         let vacant = self.conns.vacant_entry();
         let token = SocketToken { slot: vacant.key() as u32, generation: self.generation };
@@ -121,8 +132,8 @@ impl PeerLinkDriver {
             mac: keys.send,
             receiver: FrameReceiver::new(keys.receive),
             tls: tls.map(|channel| (channel, Vec::new())),
-            queue: VecDeque::new(),
-            queued_bytes: 0,
+            queue: SendQueue::new(version),
+            fragments: Reassembly::default(),
             sending_bytes: 0,
             sending: false,
             receiving: false,
@@ -130,6 +141,7 @@ impl PeerLinkDriver {
             announced: false,
             unread: 0,
             received: true,
+            has_partial_message: false,
             last_received_ms: self.now_ms,
             last_sent_ms: self.now_ms,
         });
@@ -142,14 +154,17 @@ impl PeerLinkDriver {
 
     /// Queues a message for `peer`. Drops it if there is no link or its `Up` event is unconsumed, since it was meant for an earlier link.
     pub fn send(&mut self, peer: u16, message: EncodedPeerMessage) {
+        self.enqueue(peer, |queue| queue.push(message));
+    }
+
+    fn enqueue(&mut self, peer: u16, push: impl FnOnce(&mut SendQueue)) {
         let Some(&index) = self.current.get(&peer) else { return };
         let conn = &mut self.conns[index];
         if !conn.announced {
             return;
         }
-        conn.queued_bytes += message.bytes();
-        conn.queue.push_back(message);
-        if conn.queued_bytes > PEER_QUEUE_BYTES_MAX {
+        push(&mut conn.queue);
+        if conn.queue.bytes() + conn.sending_bytes > PEER_QUEUE_BYTES_MAX {
             self.close(index, "send queue is full");
         }
     }
@@ -166,7 +181,7 @@ impl PeerLinkDriver {
                 self.current.get(&peer).and_then(|index| Some((peer, self.conns[*index].queries.respond(id, &text)?))).into_iter().collect()
             }
         };
-        messages.into_iter().for_each(|(peer, message)| self.send(peer, message));
+        messages.into_iter().for_each(|(peer, message)| self.enqueue(peer, |queue| queue.push_urgent(message)));
     }
 
     /// Takes the queries that peers have sent.
@@ -199,7 +214,7 @@ impl PeerLinkDriver {
             IoEvent::LinkSent { token, errno } => {
                 let conn = self.conn(token);
                 conn.sending = false;
-                conn.queued_bytes -= std::mem::take(&mut conn.sending_bytes);
+                conn.sending_bytes = 0;
                 match (conn.open, errno) {
                     (false, _) => self.release_if_idle(token.slot as usize),
                     (true, 0) => {}
@@ -212,9 +227,20 @@ impl PeerLinkDriver {
 
     /// Decodes the `bytes` received into `room` and queues the frames as events.
     fn on_received(&mut self, token: SocketToken, room: ReceiveBuffers, bytes: usize) {
-        let result = self.conn(token).on_received(room, bytes);
+        let mut result = self.conn(token).on_received(room, bytes);
         let conn = &mut self.conns[token.slot as usize];
         while let Some(frame) = conn.receiver.next_frame() {
+            let frame = match conn.fragments.on_frame(frame) {
+                Ok(Some(frame)) => frame,
+                Ok(None) => {
+                    conn.has_partial_message = true;
+                    continue;
+                }
+                Err(bad) => {
+                    result = Err(bad.into());
+                    break;
+                }
+            };
             if LinkQueries::is_query(&frame.fields) {
                 self.incoming_queries.extend(conn.queries.on_frame(&frame.fields));
             } else {
@@ -252,6 +278,16 @@ impl PeerLinkDriver {
         Some(news)
     }
 
+    /// Returns a peer from which part of a message has arrived since it was last returned.
+    pub(crate) fn next_receiving(&mut self) -> Option<u16> {
+        self.conns.iter_mut().find_map(|(_, conn)| (std::mem::take(&mut conn.has_partial_message) && conn.open).then_some(conn.peer))
+    }
+
+    /// Sets how long a link may receive nothing before it is closed.
+    pub(crate) fn set_link_timeout(&mut self, silence_ms: u64) {
+        self.silence_ms = silence_ms;
+    }
+
     /// Returns true if there are unconsumed events.
     pub fn has_news(&self) -> bool {
         !self.events.is_empty()
@@ -270,13 +306,14 @@ impl PeerLinkDriver {
         let mut silent = Vec::new(); // does not allocate while empty
         for index in self.current.values().copied() {
             let conn = &mut self.conns[index];
-            conn.last_received_ms =
-                if std::mem::take(&mut conn.received) { now_ms } else { (conn.last_received_ms + forgiven_ms).min(now_ms) };
+            // A link with unconsumed messages is not being read, so it cannot be silent.
+            let is_alive = std::mem::take(&mut conn.received) || conn.unread > 0;
+            conn.last_received_ms = if is_alive { now_ms } else { (conn.last_received_ms + forgiven_ms).min(now_ms) };
             if now_ms >= conn.last_received_ms + self.silence_ms {
                 silent.push(index);
                 continue;
             }
-            conn.flush(ring, now_ms, self.silence_ms / PINGS_PER_TIMEOUT);
+            conn.flush(ring, now_ms, self.ping_ms);
             if !conn.receiving && conn.unread == 0 {
                 conn.receiving = true;
                 let room = match &mut conn.tls {
@@ -326,7 +363,7 @@ impl PeerLinkDriver {
     pub fn deadline_ms(&self) -> u64 {
         let deadlines = self.current.values().map(|index| {
             let conn = &self.conns[*index];
-            let ping_ms = if conn.sending { u64::MAX } else { conn.last_sent_ms + self.silence_ms / PINGS_PER_TIMEOUT };
+            let ping_ms = if conn.sending { u64::MAX } else { conn.last_sent_ms + self.ping_ms };
             ping_ms.min(conn.last_received_ms + self.silence_ms)
         });
         deadlines.min().unwrap_or(u64::MAX)
@@ -357,7 +394,7 @@ impl PeerLinkDriver {
         let conn = &mut self.conns[index];
         tracing::warn!(peer = conn.peer, error = %why, "peer link down");
         conn.open = false;
-        conn.queue.clear();
+        (conn.queue, conn.fragments) = (SendQueue::new(0), Reassembly::default());
         // This fails only if the connection is already closed, which also ends the operations.
         let _ = SockRef::from(&conn.socket).shutdown(Shutdown::Both);
         self.events.push_back(PeerEvent::Down { peer: conn.peer, why: why.to_string() });
@@ -388,17 +425,29 @@ enum PeerLinkError {
 
 impl PeerConn {
     fn on_received(&mut self, room: ReceiveBuffers, bytes: usize) -> Result<(), PeerLinkError> {
-        let Some((channel, memory)) = &mut self.tls else { return Ok(self.receiver.filled(room, bytes)?) };
-        *memory = room.into_plain();
-        channel.open(&memory[..bytes], |text| Ok(self.receiver.take(text)?))
+        let mut is_within_record = self.tls.is_some() && bytes > 0;
+        if let Some((channel, memory)) = &mut self.tls {
+            *memory = room.into_plain();
+            channel.open(&memory[..bytes], |text| {
+                is_within_record = false;
+                self.receiver.take(text).map_err(PeerLinkError::from)
+            })?;
+        } else {
+            self.receiver.filled(room, bytes)?;
+        }
+        self.has_partial_message |= is_within_record || self.receiver.is_within_frame();
+        Ok(())
     }
 
     /// Sends the queued messages, or a ping if nothing was sent for `idle_ms`.
     fn flush(&mut self, ring: &mut IoRing, now_ms: u64, idle_ms: u64) {
-        if self.sending || (self.queue.is_empty() && now_ms < self.last_sent_ms + idle_ms) {
+        if self.sending {
+            return self.queue.on_send_pending(now_ms);
+        }
+        if self.queue.is_empty() && now_ms < self.last_sent_ms + idle_ms {
             return;
         }
-        let mut pieces = if self.queue.is_empty() { vec![self.ping()] } else { self.gather() };
+        let mut pieces = if self.queue.is_empty() { vec![self.ping()] } else { self.gather(now_ms) };
         if let Some((channel, _)) = &mut self.tls {
             pieces = vec![SendBuffer::Own(channel.seal(pieces.iter().map(SendBuffer::bytes)))];
         }
@@ -413,12 +462,9 @@ impl PeerConn {
     }
 
     /// Frames queued messages and adds their MACs. Small parts are coalesced; batches are not copied.
-    fn gather(&mut self) -> Vec<SendBuffer> {
+    fn gather(&mut self, now_ms: u64) -> Vec<SendBuffer> {
         let (mut pieces, mut run, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < SEND_BYTES
-            && pieces.len() + 4 < PIECES_MAX
-            && let Some(message) = self.queue.pop_front()
-        {
+        for message in self.queue.take(SEND_MESSAGES_MAX, now_ms) {
             let (before, mac) = frame_around(&mut self.mac, &message.head, message.batch_bytes());
             bytes += message.bytes();
             run.extend_from_slice(&before);

@@ -236,7 +236,7 @@ fn a_batch_is_sent_from_its_own_memory(host: IoBackend) {
     core.peers.send(1, small(0));
     core.peers.send(1, message.clone());
     core.peers.send(1, small(1));
-    let pieces = core.peers.conns.iter_mut().next().unwrap().1.gather();
+    let pieces = core.peers.conns.iter_mut().next().unwrap().1.gather(0);
     let [SendBuffer::Own(_), SendBuffer::Batch(batch), SendBuffer::Own(_)] = &pieces[..] else { panic!("{} pieces", pieces.len()) };
     assert!(Arc::ptr_eq(batch, message.batch.as_ref().unwrap()));
 }

@@ -100,6 +100,8 @@ pub struct SimClient {
     pub tally: SimClientStats,
     /// The request mix.
     pub swarm: RequestMix,
+    /// Asks for the longest session timeout, so that it waits for the response to a large write.
+    pub(crate) is_patient: bool,
     id: u64,
     dice: SimRng,
     manners: Misbehaviours,
@@ -149,6 +151,7 @@ impl SimClient {
             outgoing: Vec::new(),
             tally: SimClientStats::default(),
             swarm: RequestMix::roll(focus, id, &mut dice),
+            is_patient: false,
             id,
             manners: Misbehaviours::roll(focus, &mut dice),
             linearizable_reads,
@@ -250,7 +253,7 @@ impl SimClient {
         self.lied = self.session != 0 && self.manners.lies && self.dice.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
-        let timeout_ms = *self.dice.pick(&[4000, 4000, 2500, 100, 60_000]);
+        let timeout_ms = if self.is_patient { 60_000 } else { *self.dice.pick(&[4000, 4000, 2500, 100, 60_000]) };
         let read_only = *self.dice.pick(&[None, Some(false), Some(true)]);
         let request = ConnectRequest {
             protocol_version: 0,
@@ -283,7 +286,7 @@ impl SimClient {
         }
     }
 
-    fn forget_session(&mut self, checker: &mut ClientChecker) {
+    pub(crate) fn forget_session(&mut self, checker: &mut ClientChecker) {
         if let Some(recipe) = &mut self.recipe {
             recipe.session_lost(&mut checker.recipes);
         }
@@ -342,6 +345,26 @@ impl SimClient {
             Some(ask) => self.ask(ask, None, checker, now_ms),
             None => self.use_register(dice, checker, now_ms),
         }
+    }
+
+    /// Creates a node with a request of `frame_bytes`. Returns false if the client cannot send one now.
+    pub(crate) fn create_large(&mut self, frame_bytes: usize, checker: &mut ClientChecker, now_ms: u64) -> bool {
+        if !self.attached || self.closing {
+            return false;
+        }
+        let create = |bytes| SimRequest::Create {
+            op: falconer_wire::request::opcode::CREATE,
+            path: format!("/large-{}", self.id),
+            data: Some(vec![7; bytes]),
+            acl: vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }],
+            mode: CreateMode::Persistent,
+            ttl_ms: 0,
+        };
+        let mut empty = Vec::new();
+        create(0).encode_frame(0, &mut empty);
+        let request = create(frame_bytes + 4 - empty.len());
+        self.ask(request, None, checker, now_ms);
+        true
     }
 
     /// Sends one operation on the current register.

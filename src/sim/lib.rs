@@ -19,5 +19,6 @@ pub mod recipes;
 pub mod regressions;
 pub mod scenario;
 pub mod server_list;
+mod slowness;
 pub mod workload;
 pub mod world;

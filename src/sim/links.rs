@@ -1,7 +1,7 @@
 //! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into frames; outgoing messages go to the
 //! most recently announced link.
 
-use falconer_core::peer::PeerFrame;
+use falconer_core::peer::{PeerFrame, Reassembly};
 use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::frame_len;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,6 +12,7 @@ struct SimPeerLink {
     announced: bool,
     /// The received part of an incomplete frame.
     partial: Vec<u8>,
+    fragments: Reassembly,
 }
 
 /// The peer links of one server and their pending events.
@@ -21,13 +22,15 @@ pub struct SimPeerLinks {
     news: VecDeque<PeerEvent>,
     /// Peers whose `Down` event was delivered in this loop iteration.
     fallen: BTreeSet<u16>,
+    /// Peers from which part of a message has arrived since the pipeline was last told.
+    receiving: BTreeSet<u16>,
 }
 
 impl SimPeerLinks {
     /// Adds a connection to `peer`, replacing any existing one.
     pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
-        self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new() });
+        self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new(), fragments: Reassembly::default() });
         self.news.push_back(PeerEvent::Up { peer, version });
     }
 
@@ -45,6 +48,7 @@ impl SimPeerLinks {
     }
 
     fn end(&mut self, peer: u16) {
+        self.receiving.remove(&peer);
         match self.links.remove(&peer) {
             Some(link) if link.announced => self.news.push_back(PeerEvent::Down { peer, why: String::new() }),
             // The link was never announced, so it needs no `Down` event.
@@ -75,8 +79,20 @@ impl SimPeerLinks {
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
             let rest = link.partial.split_off(len);
             let fields = std::mem::replace(&mut link.partial, rest).split_off(4);
-            self.news.push_back(PeerEvent::Message { peer, frame: PeerFrame { fields, batch: None } });
+            // The pipeline closes the link of a peer whose fragment is malformed, as it does for any other frame.
+            match link.fragments.on_frame(PeerFrame { fields, batch: None }).unwrap_or(Some(PeerFrame { fields: vec![0], batch: None })) {
+                Some(frame) => self.news.push_back(PeerEvent::Message { peer, frame }),
+                None => self.receiving.extend([peer]),
+            }
         }
+        if !link.partial.is_empty() && !bytes.is_empty() {
+            self.receiving.insert(peer);
+        }
+    }
+
+    /// Returns a peer from which part of a message has arrived since it was last returned.
+    pub(crate) fn next_receiving(&mut self) -> Option<u16> {
+        self.receiving.pop_first()
     }
 
     /// Returns the generation of the connection on which messages for `peer` are sent.

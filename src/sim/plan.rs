@@ -32,6 +32,12 @@ pub enum SimFault {
     Mute { server: u16, for_ms: u64 },
     /// Blocks all messages to a server.
     Deafen { server: u16, for_ms: u64 },
+    /// Every link between servers has this bandwidth in each direction, and this round trip.
+    SlowNetwork { kbit_per_s: u64, round_trip_ms: u64, for_ms: u64 },
+    /// A client creates a node with a request of this size.
+    LargeWrite { client: usize, frame_bytes: usize },
+    /// The server loses its disk, and its clients abandon their sessions.
+    LoseServerAndClients { server: u16 },
     /// For a while, every new leader is partitioned or killed soon after its election.
     Usurp { for_ms: u64 },
     /// For a while, every server that installs a snapshot is killed soon afterwards.
@@ -222,7 +228,8 @@ impl SimPlan {
         plan.relays &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // Also a separate generator. Not with restores, which end local sessions without a transaction that the checker could see.
         plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != WorkloadFocus::Restores;
-        if plan.edited_list().is_none() {
+        plan.roll_slow_network(&mut SimRng::new(seed ^ 0x510e));
+        if plan.edited_list().is_none() && !plan.is_lastingly_slow() {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
         plan.local_sessions &= plan.voters > 1;

@@ -50,6 +50,8 @@ pub struct ProcessSettings {
     pub reconfigures: bool,
     pub shards: usize,
     pub election_timeout_ms: u64,
+    /// `syncLimit`, and half of `initLimit`.
+    pub sync_limit_ms: u64,
     pub counter_max: u32,
     pub snapshot_txns: u64,
     pub linearizable_reads: bool,
@@ -183,6 +185,10 @@ struct SimPipelineInputs<'a> {
 impl PipelineInputs for SimPipelineInputs<'_> {
     fn next_news(&mut self) -> Option<PeerEvent> {
         self.links.next_news()
+    }
+
+    fn next_receiving(&mut self) -> Option<u16> {
+        self.links.next_receiving()
     }
 
     fn refuse(&mut self, peer: u16, why: &'static str) {
@@ -541,8 +547,8 @@ fn zab_config(settings: &ProcessSettings, boot: u32, members: &MembersConfig) ->
         election_timeout_ms,
         heartbeat_ms: election_timeout_ms / 6,
         remember_every_ms: if settings.takes_notes { 150 } else { 10_000 },
-        join_stall_ms: 10 * settings.election_timeout_ms,
-        ack_stall_ms: 5 * settings.election_timeout_ms,
+        join_stall_ms: 2 * settings.sync_limit_ms,
+        ack_stall_ms: settings.sync_limit_ms,
         relays: settings.relays,
         relay_seats: 1,
         rollback_protection: settings.rollback_protection,

@@ -18,6 +18,7 @@ pub enum Scenario {
     Flapping,
     SlowLeader,
     SlowFollower,
+    LastingSlowness,
     OldCopy,
     EditedList,
     UnwitnessedRollback,
@@ -25,7 +26,7 @@ pub enum Scenario {
     PoisonedRequest,
 }
 
-pub const STORIES: [Scenario; 14] = [
+pub const STORIES: [Scenario; 15] = [
     Scenario::PingPong,
     Scenario::ReplacedDisk,
     Scenario::DiskByDisk,
@@ -35,6 +36,7 @@ pub const STORIES: [Scenario; 14] = [
     Scenario::Flapping,
     Scenario::SlowLeader,
     Scenario::SlowFollower,
+    Scenario::LastingSlowness,
     Scenario::OldCopy,
     Scenario::EditedList,
     Scenario::UnwitnessedRollback,
@@ -53,7 +55,8 @@ impl Scenario {
         // A separate generator leaves the plans of the other seeds unchanged.
         let mut operator = SimRng::new(seed ^ 0x09e7);
         let procedures = [EditedList, EditedList, EditedList, EditedList, UnwitnessedRollback, VolumeSnapshots, PoisonedRequest];
-        operator.chance(12).then(|| *operator.pick(&procedures)).or(scenario)
+        let slow = SimRng::new(seed ^ 0x5107).chance(4).then_some(LastingSlowness);
+        operator.chance(12).then(|| *operator.pick(&procedures)).or(slow).or(scenario)
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
@@ -74,6 +77,7 @@ impl Scenario {
             Scenario::Flapping => flapping(plan, dice),
             Scenario::SlowLeader => slow_leader(plan, dice),
             Scenario::SlowFollower => slow_follower(plan, dice),
+            Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, dice),
             Scenario::OldCopy => old_copy(plan, dice),
             Scenario::EditedList => edited_list(plan, dice),
             Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, dice),

@@ -36,8 +36,11 @@ mod clients;
 mod effects;
 mod faults;
 mod operator;
+mod slowness;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
+/// The segment size of runs with values up to the frame limit.
+const LARGE_SEGMENT_BYTES: u64 = 2 << 20;
 /// Upper bound on the size of a simulated client's request.
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// Time within which a healed ensemble must converge.
@@ -77,6 +80,12 @@ enum SimEvent {
     },
     /// Delivers a peer's bytes to a server.
     Arrive {
+        from: u16,
+        to: u16,
+        generation: u64,
+    },
+    /// Completes a send on a slow link.
+    Transmit {
         from: u16,
         to: u16,
         generation: u64,
@@ -179,6 +188,7 @@ pub struct World {
     interrupted_until_us: u64,
     /// Observers that have sent faulty messages. Their disconnects are not violations.
     liars: BTreeSet<u16>,
+    slow_progress: slowness::SlowProgress,
     poison: operator::Poison,
     report: SimReport,
 }
@@ -187,6 +197,7 @@ pub struct World {
 pub fn run(plan: SimPlan) -> SimReport {
     let mut world = World::new(plan);
     world.run_faults();
+    world.check_slow_catch_up();
     world.settle();
     world.report()
 }
@@ -214,6 +225,7 @@ impl World {
             usurper: None,
             interrupted_until_us: 0,
             liars: BTreeSet::new(),
+            slow_progress: Default::default(),
             poison: operator::Poison::None,
             report: SimReport::default(),
             plan,
@@ -248,7 +260,7 @@ impl World {
         machine.formats += 1;
         let identity = u128::from(self.plan.seed) << 32 | u128::from(server) << 8 | u128::from(machine.formats);
         let member = machine.list.is_none() && !machine.is_off;
-        let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
+        let (incarnation, segment_bytes) = (identity, if self.plan.has_large_writes() { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES });
         // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
         let format =
@@ -286,6 +298,7 @@ impl World {
             self.now_us = at_us;
             self.report.events += 1;
             self.handle(event);
+            self.check_slow_progress();
             if self.report.events >= self.plan.events_max {
                 break;
             }
@@ -467,6 +480,7 @@ impl World {
             SimEvent::ShardTurn { server, incarnation, shard } => self.shard_turn(server, incarnation, shard),
             SimEvent::PipelineTurn { server, incarnation } => self.pipeline_turn(server, incarnation),
             SimEvent::Arrive { from, to, generation } => self.arrive(from, to, generation),
+            SimEvent::Transmit { from, to, generation } => self.transmit(from, to, generation),
             SimEvent::Connect { a, b } => self.connect(a, b),
             SimEvent::LinkUp { server, peer, generation } => self.link_up(server, peer, generation),
             SimEvent::LinkDown { server, peer, generation } => self.link_down(server, peer, generation),
@@ -642,6 +656,11 @@ impl World {
         machine.process.as_ref().map_or(machine.reads, |process| process.reads)
     }
 
+    /// Returns the version that `server` advertises in its handshake.
+    fn link_version(&self, server: u16) -> u16 {
+        if self.reads(server) == version::NEWEST { version::LINK_EXTENSIONS } else { self.reads(server) }
+    }
+
     /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if it is down.
     fn uses(&self, server: u16) -> u16 {
         self.machines[&server].process.as_ref().map_or(version::OLDEST, |process| process.pipeline.journal().superblock().version)
@@ -653,8 +672,7 @@ impl World {
         }
         let Some(incarnation) = self.machines[&server].process.as_ref().map(|p| p.incarnation) else { return };
         self.with_process(server, incarnation, SimEvent::LinkUp { server, peer, generation }, |world, process| {
-            let reads = if world.reads(peer) == version::NEWEST { version::LINK_EXTENSIONS } else { world.reads(peer) };
-            process.links.up(peer, reads, generation);
+            process.links.up(peer, world.link_version(peer), generation);
             // Deliver the bytes that arrived before the link was announced.
             world.at(world.now_us, SimEvent::Arrive { from: peer, to: server, generation });
             world.wake_pipeline(process, server, 5);

@@ -120,7 +120,7 @@ class Server:
         config = self.write_config({"tickTime": 2000, **(self.settings or {})})
         jars = f"{self.home}:{CLASSPATH}/*"
         quiet = ["-Dzookeeper.admin.enableServer=false", "-Dlog4j2.level=WARN", "-Xmx1g", "-XX:+UseSerialGC"]
-        return ["java", *quiet, *self.java_options, "-cp", jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(config)]
+        return [*self.prefix, "java", *quiet, *self.java_options, "-cp", jars, "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(config)]
 
     def spawn(self):
         """Starts the process without waiting for anything."""

@@ -5,10 +5,11 @@
 //! connection ── PeerHandshake ──> a FrameMac for each direction
 //! bytes ──> FrameReceiver ──> PeerFrame: fields, and a batch in the buffer that the log will write
 //! ```
-//! There is no socket, clock or randomness here; nonces are inputs. Messages are opaque to this module. TLS encrypts them if the servers
-//! have a peer secret or certificates.
+//! There is no socket, clock or randomness here; nonces are inputs. TLS encrypts the frames if the servers have a peer secret or
+//! certificates.
 
 mod handshake;
+mod queue;
 mod receive;
 mod refusal;
 mod roster;
@@ -19,6 +20,7 @@ mod secret;
 mod tests;
 
 pub use handshake::{HANDSHAKE_BYTES_MAX, HandshakeOutcome, PeerHandshake, PeerHello, TlsBinding};
+pub use queue::{Reassembly, SendQueue};
 pub use receive::{FrameReceiver, PeerFrame, PeerFrameError, ReceiveBuffers};
 pub use refusal::{HandshakeRefusal, RemoteRefusal};
 pub use roster::{PeerAddress, ReplicationView, Roster};

@@ -175,6 +175,11 @@ impl FrameReceiver {
         Ok(())
     }
 
+    /// Whether part of a frame has been received. Call between reads.
+    pub fn is_within_frame(&self) -> bool {
+        self.room.as_ref().is_some_and(|room| room.partial.is_some() || room.start < room.end)
+    }
+
     /// Returns the next message. Pings are dropped.
     pub fn next_frame(&mut self) -> Option<PeerFrame> {
         self.frames.pop_front()

@@ -186,8 +186,10 @@ impl Pipeline {
     /// Runs one loop iteration: orders the new requests and starts the next log write.
     pub fn turn(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
         if self.is_busy() {
-            return;
+            self.node.keep_alive(now.ms);
+            return self.drain_effects(now);
         }
+        self.node.begin_iteration(std::iter::from_fn(|| arrivals.next_receiving()), now.ms);
         self.node.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
         self.take_peer_events(arrivals, now);
         self.advance_shutdown(now);

@@ -126,6 +126,10 @@ impl PeerEvent {
 pub trait PipelineInputs {
     /// Returns the next peer event. The events of each link are in order.
     fn next_news(&mut self) -> Option<PeerEvent>;
+    /// Returns a peer from which part of a message has arrived since it was last returned.
+    fn next_receiving(&mut self) -> Option<u16> {
+        None
+    }
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
     /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them. May skip records.

@@ -11,6 +11,7 @@ mod config;
 pub mod deadlines;
 mod gate;
 mod leadership;
+mod liveness;
 mod local;
 mod members;
 mod owners;
@@ -330,7 +331,7 @@ impl Sequencer {
 
     /// Returns how long a leader may wait for its own disk to confirm a write.
     pub fn disk_stall_ms(&self) -> u64 {
-        self.config.zab.disk_stall_ms
+        self.zab.disk_stall_ms()
     }
 
     /// Returns the latest time at which the replication layer needs [`Sequencer::tick`].
@@ -458,6 +459,7 @@ impl Sequencer {
         if !self.proposes() {
             return;
         }
+        self.limit_wait_for_reports(now_ms);
         self.expire(state, now_ms, wall_ms);
         self.admit_servers(wall_ms);
         if self.propose_configured_members(wall_ms) {

@@ -43,11 +43,14 @@ pub(super) struct SessionActivity {
     /// The heartbeat round that the next report covers, and when it arrived.
     heard: Option<(u64, u64)>,
     reported: u64,
+    reported_ms: u64,
+    /// The epoch whose heartbeats these are.
+    epoch: u32,
 }
 
 impl SessionActivity {
     pub fn new(shards: usize) -> SessionActivity {
-        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0 }
+        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0, reported_ms: 0, epoch: 0 }
     }
 
     pub fn heard(&mut self, session: i64) {
@@ -59,25 +62,23 @@ impl SessionActivity {
         *drained = (*drained).max(at_ms);
     }
 
-    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat arrived.
-    fn report(&mut self, round: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
+    /// Returns a report for the leader if every shard has drained its sockets since a heartbeat arrived. The leader does not wait
+    /// indefinitely for that, so active sessions are reported with the previous round after `delay_ms_max`.
+    fn report(&mut self, epoch: u32, round: u64, delay_ms_max: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            (self.heard, self.reported) = (None, 0);
+        }
         if round != self.reported && self.heard.is_none() {
             self.heard = Some((round, now_ms));
         }
-        let (round, at_ms) = self.heard?;
-        if self.drained_ms.iter().any(|drained_ms| *drained_ms < at_ms) {
-            return None;
+        match self.heard.take_if(|(_, at_ms)| self.drained_ms.iter().all(|drained_ms| *drained_ms >= *at_ms)) {
+            Some((round, _)) => self.reported = round,
+            None if !self.sessions.is_empty() && now_ms >= self.reported_ms + delay_ms_max => {}
+            None => return None,
         }
-        self.heard = None;
-        self.reported = round;
+        self.reported_ms = now_ms;
         let sessions = std::mem::take(&mut self.sessions);
-        Some((round, if mutant!(FollowerReadsIgnored) { Vec::new() } else { sessions.into_iter().collect() }))
-    }
-
-    /// Resets the heartbeat rounds for a new leader. Recorded session activity is kept.
-    fn restart(&mut self) {
-        self.heard = None;
-        self.reported = 0;
+        Some((self.reported, if mutant!(FollowerReadsIgnored) { Vec::new() } else { sessions.into_iter().collect() }))
     }
 }
 
@@ -305,8 +306,10 @@ impl Sequencer {
         if self.zab.is_yielding() && self.is_drained() {
             self.zab.yield_to_others(now_ms);
         }
-        if let RoleStatus::Following { serving: true, .. } = self.zab.standing()
-            && let Some((round, sessions)) = self.touches.report(self.zab.heard_round(), now_ms)
+        // A follower that is catching up reports too, because the leader waits for it before expiring its former clients.
+        if let RoleStatus::Following { serving, .. } = self.zab.standing()
+            && (serving || !mutant!(ExpiryWaitsForCatchUp))
+            && let Some((round, sessions)) = self.touches.report(self.zab.epoch(), self.zab.heard_round(), self.config.tick_ms, now_ms)
         {
             self.zab.touch(round, sessions);
         }
@@ -452,7 +455,6 @@ impl Sequencer {
                 self.on_leader_found();
             }
             RoleChange::Follow { leader, .. } => {
-                self.touches.restart();
                 self.on_leader_found();
                 self.resume(leader);
             }

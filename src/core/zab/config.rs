@@ -22,18 +22,20 @@ pub struct ZabConfig {
     pub ensemble: Ensemble,
     /// The zxid of that membership; 0 for the static configuration.
     pub ensemble_since: Zxid,
-    /// How long a follower waits for its leader, or a leader for a quorum, before starting an election.
+    /// The minimum time that a follower waits for its leader, or a leader for a quorum, before starting an election.
     pub election_timeout_ms: u64,
     /// Maximum interval between heartbeats. Well below `election_timeout_ms`.
     pub heartbeat_ms: u64,
-    /// A leader steps down if a write takes this long to become durable, or if more than `disk_lag_bytes_max` bytes are not durable yet.
+    /// A leader steps down if a write takes this long to become durable while the other disks are much faster, or if more than
+    /// `disk_lag_bytes_max` bytes are not durable yet.
     pub disk_stall_ms: u64,
     pub disk_lag_bytes_max: usize,
     /// Unacknowledged bytes per peer, above which it is served from the log on disk.
     pub peer_window_bytes: usize,
-    /// A learner is reconnected if catching up makes no progress for this long. An observer avoids a failed relay for as long.
+    /// `initLimit`. A learner is reconnected if catching up makes no progress for this long. An observer avoids a failed relay for as
+    /// long, and no campaign waits longer for votes.
     pub join_stall_ms: u64,
-    /// A synced learner is disconnected if it acknowledges nothing for this long.
+    /// `syncLimit`. A synced learner is disconnected if it acknowledges nothing for this long, and no peer may be silent for longer.
     pub ack_stall_ms: u64,
     /// Interval at which acknowledgement watermarks are persisted.
     pub remember_every_ms: u64,

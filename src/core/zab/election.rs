@@ -2,13 +2,14 @@
 //! epoch decides. Among equal logs the highest id goes first. A server campaigns only when its log and promise are durable.
 
 use super::message::{EpochKind, PeerMessage};
+use super::transitions::Cause;
 use super::watermarks::DiskState;
 use super::{RoleChange, Zab, ZabEffect, ZabRole};
 use crate::log::EpochPromise;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of elections assumed to have been held while this server was down.
 const EPOCHS_MISSED_MAX: u64 = 1 << 20;
@@ -98,10 +99,16 @@ impl LookingState {
     }
 }
 
-/// A granted pre-vote. For one heartbeat, candidates that rank lower by (last zxid, server id) are rejected.
+/// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by (last zxid, server id) are rejected.
 pub(super) struct PreVoteLease {
     to: (Zxid, u16),
     until_ms: u64,
+}
+
+impl PreVoteLease {
+    pub fn holder(&self) -> u16 {
+        self.to.1
+    }
 }
 
 pub(super) struct CandidateState {
@@ -110,8 +117,11 @@ pub(super) struct CandidateState {
     /// Set if this server has led since that epoch and is only renewing its epoch.
     pub renews: Option<u32>,
     /// Votes received so far. Each is durable on its voter.
-    granted: BTreeMap<u16, EpochVote>,
+    pub granted: BTreeMap<u16, EpochVote>,
+    /// The voters that have granted a pre-vote and have not rejected the vote.
+    supporters: BTreeSet<u16>,
     called: bool,
+    started_ms: u64,
     /// Time at which to resend the vote request to voters that have not granted it. The campaign is abandoned at `until_ms`.
     pub next_ms: u64,
     pub until_ms: u64,
@@ -223,13 +233,14 @@ impl Zab {
     /// Handles our leader stepping down in favour of `heir`; 0 means any server.
     pub(super) fn on_step_down(&mut self, heir: u16) {
         self.ended = self.ended.max(self.epoch());
-        self.become_looking(true);
-        let (now_ms, beat_ms, me) = (self.now_ms, self.config.heartbeat_ms, self.me());
+        let ZabRole::Follower(follower) = &self.role else { return };
+        self.become_looking(true, Cause::LeaderSteppedDown(follower.leader));
+        let (now_ms, lease_ms, me) = (self.now_ms, self.timeouts.pre_vote_lease_ms(heir, self.now_ms), self.me());
         if heir > 0
             && !self.full
             && let ZabRole::Looking(looking) = &mut self.role
         {
-            looking.fire_ms = if heir == me { now_ms } else { now_ms + beat_ms };
+            looking.fire_ms = if heir == me { now_ms } else { now_ms + lease_ms };
         }
     }
 
@@ -242,7 +253,7 @@ impl Zab {
 
     /// Starts a pre-vote round. Observers send one too: it is never granted, but tells a leader that they no longer follow.
     fn start_pre_vote(&mut self) {
-        let half_ms = self.config.election_timeout_ms / 2;
+        let half_ms = self.timeouts.response_ms(self.now_ms) / 2;
         let wait_ms = half_ms + self.random_below(half_ms);
         let last = if mutant!(ClaimsWhatIsInMemory) { self.appended() } else { self.log.durable() };
         let EpochPromise { epoch: promised, cluster, .. } = self.disk.promise();
@@ -255,9 +266,9 @@ impl Zab {
         looking.round = round_seed;
         looking.answered = std::mem::take(&mut looking.replies);
         looking.replies.insert(me, PreVoteResponse { granted: true, member, founds, cluster, promised, last });
-        let members = self.advertised_membership();
-        let ended = self.ended;
-        self.outbox.broadcast(&PeerMessage::PreVote { round: round_seed, last, members, ended }, |_| true);
+        for peer in self.outbox.peers().collect::<Vec<_>>() {
+            self.request_pre_vote(peer, round_seed, last);
+        }
         if self.is_voter() {
             self.tally_pre_votes();
         }
@@ -270,9 +281,17 @@ impl Zab {
         if looking.asked_ms.is_some() && settled {
             // Two servers that ask each other at the same time must not both grant.
             looking.asked_ms = Some(now_ms);
-            let (round, members, ended) = (looking.round, self.advertised_membership(), self.ended);
-            self.outbox.send(peer, &PeerMessage::PreVote { round, last, members, ended });
+            let round = looking.round;
+            self.request_pre_vote(peer, round, last);
         }
+    }
+
+    pub(super) fn request_pre_vote(&mut self, peer: u16, round: u64, last: LogPosition) {
+        if self.voters.is_voter(peer) {
+            self.timeouts.on_pre_vote_sent(peer, round, self.now_ms);
+        }
+        let (members, ended) = (self.advertised_membership(), self.ended);
+        self.outbox.send(peer, &PeerMessage::PreVote { round, last, members, ended });
     }
 
     /// Handles a pre-vote request.
@@ -294,12 +313,6 @@ impl Zab {
             (self.disk.is_member() || mutant!(ReplacedDiskVotes), self.disk.promise().epoch, self.log.durable());
         let (cluster, founds) = (self.disk.promise().cluster, self.may_bootstrap_by_majority());
         self.outbox.send(peer, &PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last: durable });
-    }
-
-    /// Whether the leader has been silent long enough to believe a peer that reports a full election timeout.
-    fn suspects_leader(&self) -> bool {
-        let suspicious_ms = self.config.election_timeout_ms * 2 / 3;
-        matches!(&self.role, ZabRole::Follower(f) if self.now_ms >= f.heard_ms + suspicious_ms)
     }
 
     /// Whether this server would vote for `peer`: the peer's log is not shorter, and no leader is alive.
@@ -335,12 +348,13 @@ impl Zab {
     /// lease holder.
     fn yields_to(&mut self, peer: u16, last: LogPosition) -> bool {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
-        let until_ms = now_ms + beat_ms;
+        let until_ms = now_ms + self.timeouts.pre_vote_lease_ms(peer, now_ms);
         let goes_first = last.zxid == self.log.durable().zxid && peer < self.me() && !self.full;
+        let has_just_asked = |looking: &LookingState| {
+            looking.asked_ms.is_some_and(|asked_ms| now_ms < asked_ms + beat_ms) || self.timeouts.awaits_pre_vote_reply(peer, looking.round)
+        };
         match &self.role {
-            ZabRole::Looking(looking) if goes_first && looking.asked_ms.is_some_and(|asked_ms| now_ms < asked_ms + beat_ms) => {
-                return false;
-            }
+            ZabRole::Looking(looking) if goes_first && has_just_asked(looking) => return false,
             ZabRole::Candidate(_) => return false,
             _ => {}
         }
@@ -358,7 +372,7 @@ impl Zab {
     /// Handles a pre-vote from a peer with a shorter log: if the leader seems lost here too, this server campaigns instead.
     fn pre_vote_instead(&mut self, peer: u16) {
         if self.suspects_leader() && self.voters.is_voter(peer) {
-            self.become_looking(true);
+            self.leave_silent_leader();
         }
         let now_ms = self.now_ms;
         if let ZabRole::Looking(looking) = &mut self.role
@@ -374,7 +388,13 @@ impl Zab {
         if reply.member {
             self.notify_if_behind(peer, reply.last.zxid);
         }
-        let ZabRole::Looking(looking) = &mut self.role else { return };
+        self.timeouts.on_pre_vote_reply(peer, round, self.now_ms);
+        let looking = match &mut self.role {
+            ZabRole::Looking(looking) => looking,
+            ZabRole::Follower(_) if reply.granted => return self.on_poll_granted(peer, round),
+            ZabRole::Candidate(candidate) if reply.granted => return candidate.supporters.extend([peer]),
+            _ => return,
+        };
         let voters = &self.voters;
         if looking.round == round && looking.round != 0 && voters.is_voter(self.config.server) && voters.is_voter(peer) {
             looking.replies.insert(peer, reply);
@@ -413,7 +433,7 @@ impl Zab {
         if self.disk.is_writing_promise() || !self.may_hold_all_commits(self.log.durable().zxid) {
             return;
         }
-        if term == EpochKind::Vote && !is_longest && self.restart.is_in_grace_period(self.now_ms, self.config.election_timeout_ms) {
+        if term == EpochKind::Vote && !is_longest && self.restart.is_in_grace_period(self.now_ms, self.timeouts.response_ms(self.now_ms)) {
             return;
         }
         if leads_alone {
@@ -427,9 +447,18 @@ impl Zab {
     /// Becomes a candidate and votes for itself. Vote requests are sent once that promise is durable.
     pub(super) fn campaign(&mut self, epoch: u32, term: EpochKind, renews: Option<u32>, cluster: u128) {
         falconer_wire::mark!("election started");
-        let until_ms = self.now_ms + 2 * self.config.election_timeout_ms;
+        let started_ms = self.now_ms;
+        // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its disk must not stall.
+        let until_ms = started_ms + if renews.is_some() { self.timeouts.renewal_ms(started_ms) } else { self.config.join_stall_ms };
+        let supporters = match &self.role {
+            ZabRole::Looking(looking) => looking.replies.iter().filter(|(_, reply)| reply.granted).map(|(server, _)| *server).collect(),
+            _ => self.learner_ids().collect(),
+        };
         let next_ms = self.now_ms + self.config.heartbeat_ms;
-        self.role = ZabRole::Candidate(CandidateState { epoch, term, renews, granted: BTreeMap::new(), called: false, next_ms, until_ms });
+        let granted = BTreeMap::new();
+        self.role =
+            ZabRole::Candidate(CandidateState { epoch, term, renews, granted, supporters, called: false, started_ms, next_ms, until_ms });
+        self.note_role(if renews.is_some() { Cause::Renewal } else { Cause::PreVotesGranted });
         if term.is_first() {
             self.clear_watermarks();
         }
@@ -442,10 +471,13 @@ impl Zab {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         let ZabRole::Candidate(candidate) = &mut self.role else { return };
         if now_ms >= candidate.until_ms {
-            return self.become_looking(false);
+            let after_ms = now_ms - candidate.started_ms;
+            self.timeouts.on_campaign_timeout();
+            return self.become_looking(false, Cause::CampaignTimedOut { after_ms });
         }
         if now_ms >= candidate.next_ms {
             candidate.next_ms = now_ms + beat_ms;
+            self.send_candidate_heartbeat();
             self.send_vote_requests();
         }
     }
@@ -458,7 +490,9 @@ impl Zab {
         if promised != candidate.epoch || !settled {
             return;
         }
-        candidate.called = true;
+        if !std::mem::replace(&mut candidate.called, true) {
+            candidate.until_ms = self.now_ms + self.timeouts.campaign_ms(self.now_ms);
+        }
         candidate.granted.insert(me, EpochVote { attempt: 0, member: true, incarnation, table });
         for peer in self.outbox.peers().collect::<Vec<_>>() {
             self.call(peer);
@@ -570,7 +604,14 @@ impl Zab {
     pub(super) fn on_vote_rejected(&mut self, peer: u16, epoch: u32, promised: u32) {
         let is_believed = self.voters.is_voter(peer) || promised <= epoch.saturating_add(NON_VOTER_EPOCH_LEAD_MAX);
         match &mut self.role {
-            ZabRole::Candidate(candidate) if candidate.epoch == epoch && promised >= epoch => self.become_looking(false),
+            ZabRole::Candidate(candidate) if candidate.epoch == epoch && promised >= epoch => {
+                // A rival rejects at once, while the votes that beat it may still be waiting for their disks.
+                candidate.supporters.remove(&peer);
+                let may_vote = |server| candidate.granted.contains_key(&server) || candidate.supporters.contains(&server);
+                if promised > epoch || candidate.term.is_first() || !self.voters.is_quorum(may_vote) {
+                    self.become_looking(false, Cause::VotesRejected);
+                }
+            }
             ZabRole::Leader(leader) if leader.epoch == epoch && promised > epoch && is_believed => {
                 leader.renew_to = leader.renew_to.max(Some(promised + 1));
             }
@@ -606,6 +647,7 @@ impl Zab {
         assert!(epoch > self.appended().zxid.epoch(), "an epoch is never used twice");
         self.restart.end_grace_period();
         self.role = ZabRole::Leader(Box::new(super::leader::LeaderState::new(epoch, renews.unwrap_or(epoch), self.now_ms)));
+        self.note_role(Cause::VotesGranted);
         self.outbox.push(ZabEffect::Change(RoleChange::Lead { epoch }));
     }
 }

@@ -4,8 +4,10 @@
 
 use super::election::LookingState;
 use super::learners::Learner;
+use super::liveness::LeaderPoll;
 use super::message::{EpochKind, PeerMessage, SyncMode};
 use super::relay::RelayState;
+use super::transitions::Cause;
 use super::{RoleChange, Zab, ZabEffect, ZabRole, voters};
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
@@ -38,8 +40,14 @@ pub(super) struct FollowerState {
     /// The leader's commit zxid, which may be ahead of our log.
     pub told: Zxid,
     pub round: u64,
-    /// Time of the last message from the source.
+    /// Time of the last sign of life from the source.
     pub heard_ms: u64,
+    /// Set while the leader is overdue.
+    pub poll: Option<LeaderPoll>,
+    /// The start of this sync attempt, or once the promise is durable the time of our `AckEpoch`.
+    pub asked_ms: u64,
+    /// Time of the last `Ack`.
+    pub acked_ms: u64,
     /// Time of the last progress in catching up.
     pub progress_ms: u64,
     pub ack_due: bool,
@@ -75,8 +83,9 @@ impl Zab {
     /// if this server later uses a relay, because the candidate's membership may list it as a voter.
     pub(super) fn become_follower(&mut self, leader: u16, epoch: u32, term: EpochKind) {
         if !self.follows(leader) && !matches!(self.role, ZabRole::Looking(_)) {
-            self.become_looking(true);
+            self.become_looking(true, Cause::Superseded(leader));
         }
+        self.back_off_if_rejoining(leader, epoch);
         self.log.clear_queue();
         self.restart.end_grace_period();
         let heard_ms = self.now_ms + self.config.election_timeout_ms;
@@ -91,6 +100,9 @@ impl Zab {
             told: Zxid::ZERO,
             round: 0,
             heard_ms,
+            poll: None,
+            asked_ms: self.now_ms,
+            acked_ms: self.now_ms,
             progress_ms: heard_ms,
             ack_due: false,
             serving: false,
@@ -98,6 +110,7 @@ impl Zab {
             behind: BTreeMap::new(),
             relay: RelayState::new(heard_ms),
         });
+        self.note_role(if term == EpochKind::Established { Cause::Invited } else { Cause::Voted });
     }
 
     /// Reports our log to the source once the log and the promise are durable.
@@ -111,7 +124,7 @@ impl Zab {
             return;
         }
         follower.stage = FollowerStage::Joined;
-        follower.progress_ms = self.now_ms;
+        (follower.progress_ms, follower.asked_ms, follower.heard_ms) = (self.now_ms, self.now_ms, follower.heard_ms.max(self.now_ms));
         let (leader, source, epoch, attempt) = (follower.leader, follower.source, follower.epoch, follower.attempt);
         let (member, incarnation) = (self.disk.is_member() || mutant!(ReplacedDiskVotes), self.disk.id());
         let table = self.log.positions().epochs();
@@ -130,15 +143,7 @@ impl Zab {
     }
 
     pub(super) fn follower_tick(&mut self) {
-        let silent_ms = self.config.election_timeout_ms;
-        match &self.role {
-            ZabRole::Follower(f) if self.now_ms < f.heard_ms + silent_ms => {}
-            ZabRole::Follower(f) if f.source != f.leader => self.avoid_current_relay(),
-            _ => {
-                falconer_wire::mark!("follower times out its leader");
-                return self.become_looking(true);
-            }
-        }
+        self.check_source();
         self.reconsider_source();
         self.reconnect_if_stalled();
     }
@@ -171,8 +176,14 @@ impl Zab {
             return;
         }
         follower.progress_ms = now_ms;
-        match (sync, follower.stage) {
-            (SyncMode::Diff, FollowerStage::Joined) => follower.stage = FollowerStage::Active,
+        let stage = follower.stage;
+        // A candidate responds only once it has won, so only an established leader shows the round trip.
+        if stage == FollowerStage::Joined && follower.joined_late {
+            let asked_ms = follower.asked_ms;
+            self.timeouts.on_round_trip(peer, asked_ms, now_ms);
+        }
+        match (sync, stage) {
+            (SyncMode::Diff, FollowerStage::Joined) => self.following(peer, epoch).expect("checked above").stage = FollowerStage::Active,
             (SyncMode::Trunc(to), FollowerStage::Joined) => self.cut(peer, epoch, to),
             (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= epoch => self.fetch(peer, epoch, pointer),
             _ => self.disconnect(peer, "unexpected sync instruction"),
@@ -205,7 +216,7 @@ impl Zab {
     /// Leaves the ensemble until an operator has decided what happens to the writes that only this server has.
     fn stop_for_conflict(&mut self, conflict: HistoryConflict) {
         tracing::error!("{conflict}");
-        self.become_looking(true);
+        self.become_looking(true, Cause::HistoryConflict);
         self.role = ZabRole::Looking(LookingState::retired());
         self.conflict = Some(conflict);
     }
@@ -243,6 +254,7 @@ impl Zab {
         if pointer.position.zxid != zxid || incoming != Some((pointer, offset)) || storing || bytes.len() > SNAPSHOT_CHUNK_BYTES {
             return;
         }
+        follower.progress_ms = now_ms;
         let end = offset + bytes.len() as u64;
         if end > pointer.bytes {
             return self.disconnect(peer, "snapshot is longer than announced");
@@ -292,7 +304,7 @@ impl Zab {
         if let ZabRole::Follower(follower) = &mut self.role
             && follower.stage == FollowerStage::Snapshot(pointer)
         {
-            follower.stage = FollowerStage::Active;
+            (follower.stage, follower.progress_ms) = (FollowerStage::Active, now_ms);
             follower.ack_due = true;
         }
         self.advance_follower();
@@ -306,7 +318,8 @@ impl Zab {
         let Some(follower) = self.following(peer, epoch) else { return };
         follower.heard_ms = now_ms;
         follower.told = follower.told.max(committed);
-        if follower.round != round {
+        // A batch that was overtaken by a heartbeat carries an older round.
+        if follower.round < round || follower.round != round && batch.is_none() {
             follower.round = round;
             follower.ack_due = true;
         }
@@ -360,12 +373,19 @@ impl Zab {
         self.replicate_to_all();
         self.log.release();
         if begins_serving {
+            self.timeouts.on_leader_established();
+            self.note_role(Cause::FirstRecordCommitted);
             self.outbox.push(ZabEffect::Change(RoleChange::Follow { epoch, leader }));
         }
     }
 
     pub(super) fn flush_follower(&mut self) {
         self.flush_relay();
+        self.send_ack();
+    }
+
+    /// Sends an `Ack` if one is due.
+    pub(super) fn send_ack(&mut self) {
         let (durable, appended) = (self.log.durable(), self.appended());
         let ZabRole::Follower(follower) = &mut self.role else { return };
         if !std::mem::take(&mut follower.ack_due) || follower.stage == FollowerStage::Promising {
@@ -373,6 +393,7 @@ impl Zab {
         }
         let durable = if mutant!(AcksUnconfirmed) { appended } else { durable };
         let upto = if follower.stage == FollowerStage::Active { durable } else { LogPosition::default() };
+        follower.acked_ms = self.now_ms;
         let (source, epoch, round) = (follower.source, follower.epoch, follower.round);
         self.outbox.send(source, &PeerMessage::Ack { epoch, upto, round, full: self.full });
     }

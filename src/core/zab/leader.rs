@@ -7,14 +7,15 @@ pub use transfer::TransferOutcome;
 
 use super::learners::Learner;
 use super::message::{EpochKind, PeerMessage};
+use super::transitions::Cause;
 use super::watermarks::AckWatermark;
 use super::{Zab, ZabRole};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Number of heartbeat send times kept for session touches and barriers.
-const ROUNDS_KEPT: usize = 64;
+/// Number of heartbeat send times kept for session touches and round trips: by default at least `syncLimit`.
+const ROUNDS_KEPT: usize = 512;
 
 pub(super) struct LeaderState {
     pub epoch: u32,
@@ -28,6 +29,8 @@ pub(super) struct LeaderState {
     rounds: VecDeque<(u64, u64)>,
     beat_wanted: bool,
     pub next_beat_ms: u64,
+    /// How long a quorum had been silent at the last tick.
+    pub quorum_silent_ms: u64,
     /// Start of a leadership transfer. Proposals pause so that a successor can catch up.
     yielding_since_ms: Option<u64>,
     /// The requested successor; 0 for any server.
@@ -50,6 +53,7 @@ impl LeaderState {
             rounds: VecDeque::new(),
             beat_wanted: true,
             next_beat_ms: now_ms,
+            quorum_silent_ms: 0,
             yielding_since_ms: None,
             successor: 0,
             sent_watermarks: Vec::new(),
@@ -74,10 +78,10 @@ impl Zab {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
         if self.disk_lags() {
             falconer_wire::mark!("leader steps down because its disk lags");
-            return self.become_looking(false);
+            return self.become_looking(false, Cause::DiskLags { lag_ms: self.lag_ms(), bytes: self.log.unsynced().1 });
         }
-        if !self.hears_quorum() {
-            return self.become_looking(false);
+        if !self.check_quorum() {
+            return;
         }
         self.renew_for_version();
         self.consider_leadership_transfer();
@@ -89,19 +93,16 @@ impl Zab {
         self.invite_all();
     }
 
-    fn hears_quorum(&self) -> bool {
-        let ZabRole::Leader(leader) = &self.role else { return true };
-        let (me, silent_ms) = (self.me(), self.config.election_timeout_ms);
-        let timeout_ms = |l: &Learner| if l.is_fed_elsewhere() { silent_ms + 2 * self.report_ms() } else { silent_ms };
-        let hears = |s: u16| leader.learners.get(&s).is_some_and(|l| l.counts && self.now_ms < l.heard_ms + timeout_ms(l));
-        self.voters.is_quorum(|server| server == me || hears(server))
-    }
-
     /// Whether the local disk lags too far to lead. Always false for a standalone server, which has no successor.
     pub fn disk_lags(&self) -> bool {
-        let long = self.lag_ms() >= self.config.disk_stall_ms;
+        let long = self.lag_ms() >= self.config.disk_stall_ms && self.lag_ms() >= self.disk_stall_ms();
         let lags = long || self.log.unsynced().1 > self.config.disk_lag_bytes_max;
         lags && !self.voters.is_alone() && !mutant!(SlowDiskLeadsOn)
+    }
+
+    /// Returns how long the leader's oldest write may wait to become durable.
+    pub(crate) fn disk_stall_ms(&self) -> u64 {
+        self.timeouts.disk_stall_ms(self.log.committed() > self.log.durable().zxid, self.now_ms)
     }
 
     /// Returns how long the leader's oldest write has been waiting to become durable.
@@ -142,10 +143,17 @@ impl Zab {
         let reached = self.voters.reached(counted);
         let first = Zxid::begin(leader.epoch);
         if (reached >= first || mutant!(CommitsOldEpochsByCounting)) && reached > self.log.committed() {
+            if let Some(since_ms) = self.log.unsynced_since_ms(self.log.committed(), reached) {
+                self.timeouts.on_commit(self.now_ms.saturating_sub(since_ms), self.now_ms);
+            }
             self.log.commit(reached);
             let others_count = self.voters.settle(reached);
             let begins = !std::mem::replace(&mut leader.established, true);
-            leader.beat_wanted |= begins;
+            if begins {
+                leader.beat_wanted = true;
+                self.timeouts.on_leader_established();
+                self.note_role(Cause::FirstRecordCommitted);
+            }
             self.publish();
             if begins && self.voters.is_alone() {
                 self.remember_disks();
@@ -228,6 +236,12 @@ impl Zab {
     pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
         let ZabRole::Leader(leader) = &self.role else { return None };
         leader.rounds.iter().rfind(|(r, _)| *r <= round).map(|(_, sent_ms)| *sent_ms)
+    }
+
+    /// Returns the ids of this leader's learners.
+    pub(crate) fn learner_ids(&self) -> impl Iterator<Item = u16> + '_ {
+        let learners = if let ZabRole::Leader(leader) = &self.role { Some(&leader.learners) } else { None };
+        learners.into_iter().flat_map(|learners| learners.keys().copied())
     }
 
     /// Whether `peer` is our learner. Its sessions may be alive although their touches have not arrived yet.

@@ -14,6 +14,9 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+/// A learner gets an extra second for each this many bytes of the batch that it is receiving: the speed of a 256 kbit/s link.
+const SLOWEST_BYTES_PER_S: usize = 32 << 10;
+
 pub(super) enum LearnerStage {
     /// Receives every batch after `cursor`.
     Live,
@@ -89,7 +92,9 @@ impl Zab {
         let Some(ReplicationState { epoch, learners, .. }) = self.role.feeding() else { return };
         let first = Zxid::begin(epoch);
         for (peer, learner) in learners {
-            let stall_ms = if learner.acked >= first { ack_ms } else { join_ms };
+            // Reconnecting discards a partly received batch, so a large one would never arrive over a slow link.
+            let next_bytes = learner.in_flight.front().filter(|_| !mutant!(LargeBatchLooksStalled)).map_or(0, |(_, bytes)| *bytes);
+            let stall_ms = (next_bytes / SLOWEST_BYTES_PER_S) as u64 * 1000 + if learner.acked >= first { ack_ms } else { join_ms };
             if learner.in_flight.is_empty() || learner.full || matches!(learner.stage, LearnerStage::Snapshot(_)) {
                 learner.progress_ms = now_ms;
             } else if now_ms >= learner.progress_ms + stall_ms {
@@ -185,6 +190,21 @@ impl Zab {
         }
     }
 
+    /// Returns the oldest zxid after which a learner still needs the log, so that one snapshot is not followed by another.
+    pub(super) fn needed_by_learners(&self) -> Option<Zxid> {
+        let learners = match &self.role {
+            ZabRole::Leader(leader) => &leader.learners,
+            ZabRole::Follower(follower) => &follower.behind,
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => return None,
+        };
+        let needs = |learner: &Learner| match learner.stage {
+            LearnerStage::Live => Some(learner.cursor.zxid),
+            LearnerStage::Snapshot(pointer) => Some(pointer.position.zxid),
+            LearnerStage::Elsewhere(_) => None,
+        };
+        learners.values().filter_map(needs).min()
+    }
+
     // ---- sending batches
 
     pub(super) fn replicate_to_all(&mut self) {
@@ -267,7 +287,7 @@ impl Zab {
         let (now_ms, known, base, committed) =
             (self.now_ms, self.log.positions().has(upto), self.log.positions().base(), self.log.committed());
         let (appended, leads) = (self.appended().zxid, matches!(self.role, ZabRole::Leader(_)));
-        let timeout_ms = self.config.election_timeout_ms;
+        let (timeout_ms, sent_ms) = (self.timeouts.write_ms(now_ms), self.round_sent_ms(round));
         let Some(feeding) = self.role.feeding().filter(|feeding| feeding.epoch == epoch) else { return };
         // Only the leader can check the round: a relay may be behind the observer's previous source.
         if leads && round > feeding.round {
@@ -275,6 +295,9 @@ impl Zab {
         }
         let Some(learner) = feeding.learners.get_mut(&peer) else { return };
         learner.heard_ms = now_ms;
+        if let Some(sent_ms) = sent_ms.filter(|_| round > learner.round && self.voters.is_voter(peer)) {
+            self.timeouts.on_round_trip(peer, sent_ms, now_ms);
+        }
         learner.round = learner.round.max(round);
         learner.full = full;
         if upto.zxid == Zxid::ZERO {
@@ -339,7 +362,7 @@ impl Zab {
                 counts: learner.counts,
                 synced: learner.is_in_step()
                     && learner.acked >= first
-                    && learner.pace.keeps_up(self.now_ms, self.config.election_timeout_ms),
+                    && learner.pace.keeps_up(self.now_ms, self.timeouts.write_ms(self.now_ms)),
                 behind_txns: last.since(learner.acked.max(first)).unwrap_or(0),
                 in_flight_bytes: learner.in_flight_bytes as u64,
                 fed_by,

@@ -61,6 +61,12 @@ impl LogState {
         (self.unsynced.front().map(|(_, since_ms, _)| *since_ms), self.unsynced_bytes)
     }
 
+    /// Returns when the oldest batch after `after` and up to `upto` that is not durable was appended.
+    pub fn unsynced_since_ms(&self, after: Zxid, upto: Zxid) -> Option<u64> {
+        let (zxid, since_ms, _) = self.unsynced.get(self.unsynced.partition_point(|(zxid, ..)| *zxid <= after))?;
+        (*zxid <= upto).then_some(*since_ms)
+    }
+
     /// Returns the first batch after `zxid` that is still in memory.
     pub fn recent_after(&self, zxid: Zxid) -> Option<&Arc<Batch>> {
         self.recent.get(self.recent.partition_point(|batch| batch.position().zxid <= zxid))

@@ -191,7 +191,26 @@ pub struct EncodedPeerMessage {
     pub batch: Option<Arc<Batch>>,
 }
 
+/// How a message is ordered on its link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Priority {
+    /// May overtake bulk data. The receiver then sees what it would see if the bulk data had been sent later, as to a lagging learner.
+    Urgent,
+    Bulk,
+    /// Starts or ends a role or a sync attempt, so it neither overtakes nor is overtaken.
+    Ordered,
+}
+
 impl EncodedPeerMessage {
+    pub(crate) fn priority(&self) -> Priority {
+        match self.head[4] {
+            APPEND if self.batch.is_none() => Priority::Urgent,
+            ACK | TOUCH | ANSWER | SEEN => Priority::Urgent,
+            PRE_VOTE..=SNAPSHOT_WANTED | STEP_DOWN | COUNTS | FEEDS | FED_BY => Priority::Ordered,
+            _ => Priority::Bulk,
+        }
+    }
+
     pub fn new(message: &PeerMessage<'_>) -> EncodedPeerMessage {
         let mut head = Vec::new();
         message.encode(&mut head);

@@ -17,6 +17,7 @@ mod follower;
 mod identity;
 mod leader;
 mod learners;
+mod liveness;
 mod log_state;
 mod membership;
 pub mod message;
@@ -28,6 +29,8 @@ pub mod quorum;
 mod relay;
 mod repair;
 mod restart;
+mod timeouts;
+mod transitions;
 mod upgrade;
 pub mod voters;
 pub mod watermarks;
@@ -47,12 +50,13 @@ use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
-use follower::FollowerState;
 pub use follower::HistoryConflict;
+use follower::{FollowerStage, FollowerState};
 use identity::DiskIdentity;
 use leader::LeaderState;
 pub use leader::TransferOutcome;
 pub use learners::LearnerStats;
+use liveness::AbandonedLeader;
 use log_state::LogState;
 use message::{EncodedPeerMessage, EpochKind, ForwardResponseCode, PeerMessage};
 use outbox::Outbox;
@@ -61,6 +65,8 @@ use repair::LogRepair;
 use restart::RestartGuard;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use timeouts::Timeouts;
+use transitions::{Cause, Transitions};
 use voters::{VersionedMembership, VoterConfig};
 use watermarks::AckWatermarks;
 
@@ -145,6 +151,14 @@ pub struct Zab {
     /// Bounds the epochs that peers may claim.
     epoch_limit: EpochLimit,
     relays: RelayOffers,
+    timeouts: Timeouts,
+    transitions: Transitions,
+    abandoned: Option<AbandonedLeader>,
+    /// The start of the last loop iteration, and the last heartbeat sent in place of one.
+    iteration_ms: u64,
+    kept_alive_ms: u64,
+    /// The start of the last promise write.
+    promising_since_ms: u64,
     /// Set once the leader turns out to lack committed writes of this server, which then takes no further part.
     conflict: Option<HistoryConflict>,
     /// This server is shutting down and ignores its peers.
@@ -184,7 +198,7 @@ impl Zab {
         }
         let mut restart = RestartGuard::new(config.rollback_protection && last.zxid > Zxid::ZERO);
         restart.check_overlap(&voters, config.server);
-        Zab {
+        let mut zab = Zab {
             role,
             voters,
             disk,
@@ -195,6 +209,12 @@ impl Zab {
             restart,
             epoch_limit: EpochLimit { from: start.promise.epoch, since_ms: now_ms },
             relays: RelayOffers::default(),
+            timeouts: Timeouts::new(&config),
+            transitions: Transitions::default(),
+            abandoned: None,
+            iteration_ms: now_ms,
+            kept_alive_ms: now_ms,
+            promising_since_ms: now_ms,
             conflict: None,
             has_left: false,
             snapshot: start.snapshot,
@@ -208,7 +228,9 @@ impl Zab {
             next_token: 0,
             now_ms,
             config,
-        }
+        };
+        zab.note_role(Cause::Started);
+        zab
     }
 
     // ---- accessors
@@ -273,9 +295,10 @@ impl Zab {
             // The pre-vote waits for the pending disk write.
             ZabRole::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
             ZabRole::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
+            ZabRole::Leader(_) if self.disk_lags() => self.now_ms,
             ZabRole::Leader(leader) => leader.next_beat_ms,
             ZabRole::Follower(follower) if follower.source == 0 => follower.relay.wait_until_ms,
-            ZabRole::Follower(follower) => follower.heard_ms + self.config.election_timeout_ms,
+            ZabRole::Follower(_) => self.source_deadline_ms(),
             ZabRole::Repairing(repair) => repair.next_ms,
         }
     }
@@ -319,8 +342,10 @@ impl Zab {
         self.outbox.on_peer_down(peer);
         self.forget_learner(peer);
         self.relays.forget(peer);
+        self.timeouts.on_peer_down(peer);
+        self.lease.take_if(|lease| lease.holder() == peer);
         match &self.role {
-            ZabRole::Follower(follower) if follower.leader == peer => self.become_looking(true),
+            ZabRole::Follower(follower) if follower.leader == peer => self.become_looking(true, Cause::LeaderLinkClosed(peer)),
             ZabRole::Follower(_) => self.reconsider_source(),
             ZabRole::Repairing(_) => self.send_repair_request(),
             _ => {}
@@ -350,6 +375,7 @@ impl Zab {
                 self.restart.check_overlap(&self.voters, self.config.server);
             }
         }
+        self.on_whole_message(peer, &message);
         match message {
             PeerMessage::Lacks(missing) => self.on_repair_request(peer, missing),
             PeerMessage::Lends(missing, batch) => self.on_repair_response(peer, missing, batch),
@@ -403,9 +429,12 @@ impl Zab {
         self.log.next_queued().map(|batch| batch.frame().len())
     }
 
-    /// Returns how long the log has accepted none of the queued batches, because the disk hangs or is out of space.
+    /// Returns how long a follower has been waiting for its disk to accept a batch or a promise, because it hangs or is out of space.
     pub fn log_stalls_ms(&self) -> u64 {
-        self.log.stalled_ms(self.now_ms)
+        match &self.role {
+            ZabRole::Follower(follower) if follower.stage == FollowerStage::Promising => self.now_ms.saturating_sub(follower.asked_ms),
+            _ => self.log.stalled_ms(self.now_ms),
+        }
     }
 
     /// Reports whether the local disk is full.
@@ -448,6 +477,9 @@ impl Zab {
     /// Reports that the log is durable up to `position`.
     pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
         self.now_ms = now_ms;
+        if let Some(since_ms) = self.log.unsynced().0 {
+            self.timeouts.on_disk_write(now_ms.saturating_sub(since_ms));
+        }
         self.log.on_durable(position);
         match &mut self.role {
             ZabRole::Leader(_) => self.advance_commit(),
@@ -466,6 +498,7 @@ impl Zab {
     /// Completes [`ZabEffect::Promise`].
     pub fn promised_durably(&mut self, promise: EpochPromise, now_ms: u64) {
         self.now_ms = now_ms;
+        self.timeouts.on_disk_write(now_ms.saturating_sub(self.promising_since_ms));
         let before = self.disk.complete_promise(promise);
         if promise.version > before.version {
             self.disconnect_outdated_peers();
@@ -528,6 +561,7 @@ impl Zab {
     }
 
     fn start_promise(&mut self, promise: EpochPromise) {
+        self.promising_since_ms = self.now_ms;
         self.disk.start_promise(promise);
         self.outbox.push(ZabEffect::Promise(promise));
     }
@@ -549,17 +583,18 @@ impl Zab {
 
     /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order instead of
     /// after a random delay. A server with a full disk waits an extra election timeout, so that the others go first.
-    fn become_looking(&mut self, at_once: bool) {
-        let (timeout_ms, heir) = (self.config.election_timeout_ms, self.best_successor());
+    fn become_looking(&mut self, at_once: bool, cause: Cause) {
+        let (timeout_ms, heir) = (self.timeouts.response_ms(self.now_ms), self.best_successor());
         let yields_ms = if self.full { timeout_ms } else { 0 };
         let turn_ms = match at_once {
-            true if heir > 0 => self.config.heartbeat_ms,
+            true if heir > 0 => self.timeouts.pre_vote_lease_ms(heir, self.now_ms),
             true => self.campaign_delay_ms(),
             false => self.random_below(timeout_ms),
         };
         let looking = ZabRole::Looking(LookingState::new(self.now_ms + yields_ms + turn_ms));
         self.withdraw_relay_offer();
         let old = std::mem::replace(&mut self.role, looking);
+        self.note_role(cause);
         self.log.clear_queue();
         if let ZabRole::Leader(leader) = &old {
             self.ended = leader.epoch;
@@ -583,7 +618,7 @@ impl Zab {
         self.now_ms = now_ms;
         self.remember_disks();
         if !self.is_alone() {
-            self.become_looking(true);
+            self.become_looking(true, Cause::Stopping);
             self.role = ZabRole::Looking(LookingState::retired());
         }
         self.has_left = true;

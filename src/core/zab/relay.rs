@@ -134,7 +134,8 @@ impl Zab {
         let ZabRole::Follower(follower) = &mut self.role else { return };
         let (leader, epoch, before) = (follower.leader, follower.epoch, follower.source);
         (follower.source, follower.attempt, follower.stage) = (source, attempt, FollowerStage::Promising);
-        (follower.heard_ms, follower.progress_ms) = (follower.heard_ms.max(now_ms), now_ms);
+        (follower.heard_ms, follower.progress_ms, follower.asked_ms) = (follower.heard_ms.max(now_ms), now_ms, now_ms);
+        follower.poll = None;
         if source != leader {
             falconer_wire::mark!("observer replicates from a relay");
         }
@@ -213,7 +214,7 @@ impl Zab {
 
     /// Starts or stops relaying, depending on whether this server keeps up with the leader.
     fn update_relay_offer(&mut self) {
-        let (now_ms, committed, timeout_ms) = (self.now_ms, self.log.committed(), self.config.election_timeout_ms);
+        let (now_ms, committed, timeout_ms) = (self.now_ms, self.log.committed(), self.timeouts.write_ms(self.now_ms));
         let is_understood = self.version() >= version::RELAYS;
         let ZabRole::Follower(follower) = &mut self.role else { return };
         let relay = &mut follower.relay;

@@ -80,7 +80,7 @@ impl Zab {
 
     /// Sends a repair request to the next peer, unless one is in flight.
     pub(super) fn send_repair_request(&mut self) {
-        let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
+        let (now_ms, timeout_ms) = (self.now_ms, self.timeouts.response_ms(self.now_ms));
         let ZabRole::Repairing(repair) = &mut self.role else { return };
         if repair.next_ms == u64::MAX || repair.waits && self.outbox.is_up(repair.asked) {
             return;

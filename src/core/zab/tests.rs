@@ -15,6 +15,7 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
 mod relays;
+mod slowness;
 
 struct ZabTestServer {
     zab: Zab,

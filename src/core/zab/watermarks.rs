@@ -155,10 +155,10 @@ impl Zab {
         }
     }
 
-    /// The zxid up to which every other voter is known to hold the history. Peers may ask our log for anything after it.
+    /// The zxid up to which every other voter and every learner has the history. Peers may ask our log for anything after it.
     pub fn held_by_others(&self) -> Option<Zxid> {
         let others = self.watermarks.disks.values().filter(|seen| seen.server != self.me() && self.voters.is_voter(seen.server));
-        others.map(|seen| seen.zxid).min()
+        others.map(|seen| seen.zxid).chain(self.needed_by_learners()).min()
     }
 
     // ---- admissions

@@ -359,7 +359,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "replication.election_timeout_ms",
         "",
-        "How long a follower waits for a heartbeat before starting an election. Increase it on slow or lossy networks.",
+        "The minimum time that a follower waits for its leader before starting an election. On slow networks the timeout grows by itself, up to `syncLimit`.",
         (100, 60_000),
         |c, n| c.replication.election_timeout_ms = n,
         |c| c.replication.election_timeout_ms,
@@ -375,7 +375,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "replication.disk_stall_ms",
         "",
-        "How long a write to the leader's log may take before the leader steps down.",
+        "How long a write to the leader's log may take before the leader steps down. If the other disks are slow too, the limit grows up to `syncLimit`.",
         (100, 600_000),
         |c, n| c.replication.disk_stall_ms = n,
         |c| c.replication.disk_stall_ms,
@@ -391,7 +391,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "replication.init_limit_ticks",
         "initLimit",
-        "Ticks without progress after which a follower that is catching up starts over. The total time to catch up is not limited.",
+        "Ticks without progress after which a follower that is catching up starts over. The total time to catch up is not limited. Also the longest wait for votes.",
         (1, 1_000_000),
         |c, n| c.replication.init_limit_ticks = n as u32,
         |c| u64::from(c.replication.init_limit_ticks),
@@ -399,7 +399,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "replication.sync_limit_ticks",
         "syncLimit",
-        "Ticks without an acknowledgement after which a follower that had caught up must synchronize again. Does not apply while its disk is full.",
+        "Ticks without an acknowledgement after which a follower that had caught up must synchronize again. Does not apply while its disk is full. Also the longest election timeout, and the longest that a follower can delay a session's expiry.",
         (1, 1_000_000),
         |c, n| c.replication.sync_limit_ticks = n as u32,
         |c| u64::from(c.replication.sync_limit_ticks),

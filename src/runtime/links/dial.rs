@@ -2,10 +2,9 @@
 //! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
 
 use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
-use super::{ConnectorState, HANDSHAKE_TIMEOUT, LinkFailureKind, LinkFailureSource, PeerAddress};
+use super::{ConnectorState, LinkFailureKind, LinkFailureSource, PeerAddress};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};
-use socket2::SockRef;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -111,9 +110,12 @@ fn attempt(
     let (stream, credentials, mut first) = (connect(shared, place)?, shared.credentials.get(), Vec::new());
     let mut handshake = PeerHandshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::dial);
-    let established =
-        shake(DeadlineSocket::new(&stream, HANDSHAKE_TIMEOUT)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first)?;
-    Ok((stream, established, tls))
+    let timeout = shared.handshake_timeout();
+    let outcome = shake(DeadlineSocket::new(&stream, timeout)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first);
+    if matches!(outcome, Err(LinkFailure::Late)) {
+        shared.set_handshake_timeout(2 * timeout);
+    }
+    Ok((stream, outcome?, tls))
 }
 
 /// Resolves the host and connects to the first address that accepts.
@@ -128,10 +130,7 @@ fn connect(shared: &ConnectorState, (host, port): &(String, u16)) -> Result<TcpS
             continue;
         }
         match TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
-            Ok(stream) => {
-                SockRef::from(&stream).set_tcp_user_timeout(Some(shared.silence)).map_err(LinkFailure::Io)?;
-                return Ok(stream);
-            }
+            Ok(stream) => return Ok(stream),
             Err(error) => failure = error,
         }
     }

@@ -5,12 +5,11 @@
 
 use super::dial::DiallerEvent;
 use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
-use super::{ConnectorState, HANDSHAKE_TIMEOUT, LinkFailureKind, LinkFailureSource};
+use super::{ConnectorState, LinkFailureKind, LinkFailureSource};
 use crate::os::listener::TcpListenSocket;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake};
 use falconer_wire::limits::{PEER_HANDSHAKES_MAX, PEER_HANDSHAKES_PER_ADDRESS_MAX};
-use socket2::SockRef;
 use std::collections::HashMap;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -160,9 +159,8 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
     let mut handshake = begin(me, known.clone(), credentials.secret.clone(), nonce());
     handshake.accept_from_unreachable(shared.unreachable().iter().copied().collect());
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::listen);
-    let result = SockRef::from(stream).set_tcp_user_timeout(Some(shared.silence)).map_err(LinkFailure::Io).and_then(|()| {
-        shake(DeadlineSocket::new(stream, HANDSHAKE_TIMEOUT)?, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new())
-    });
+    let result = DeadlineSocket::new(stream, shared.handshake_timeout())
+        .and_then(|socket| shake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new()));
     let failure = match result {
         Ok(established) => return Some((established, tls)),
         Err(failure) => failure,

@@ -99,6 +99,10 @@ impl PipelineInputs for PendingInputs<'_> {
         self.peers.as_mut()?.next_news()
     }
 
+    fn next_receiving(&mut self) -> Option<u16> {
+        self.peers.as_mut()?.next_receiving()
+    }
+
     fn refuse(&mut self, peer: u16, why: &'static str) {
         self.peers.as_mut().expect("a peer event implies peer links").disconnect(peer, why);
     }
@@ -242,6 +246,7 @@ impl PipelineDriver {
         let (promise, has_history) = (journal.superblock().promise(), journal.durable().zxid > Zxid::ZERO);
         self.introduction.set(DurableClusterState { cluster: promise.cluster, has_history, version: promise.version });
         peers.enforce_admission(&self.pipeline.node().replication_view(has_history));
+        peers.set_link_timeout(self.pipeline.node().link_timeout_ms());
         peers.tick(ring, now.ms);
         peers.take_queries().into_iter().for_each(|query| self.serve_query(query));
     }

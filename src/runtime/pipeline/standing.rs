@@ -20,6 +20,8 @@ const LIST_CHECK_EVERY_MS: u64 = 1000;
 #[derive(Default)]
 pub(super) struct RoleTracker {
     last_logged: Option<RoleStatus>,
+    /// Number of role changes logged.
+    changes_logged: u64,
     started: bool,
     /// The leader as last published to other threads.
     leader: Option<ReportedLeader>,
@@ -73,6 +75,7 @@ impl PipelineDriver {
         if self.standalone {
             return;
         }
+        self.role_tracker.changes_logged = self.pipeline.node().log_role_changes(self.role_tracker.changes_logged);
         self.log_list_change(now);
         if standing == RoleStatus::Looking && now.ms >= self.role_tracker.explain_ms && self.role_tracker.last_logged == Some(standing) {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
@@ -84,13 +87,6 @@ impl PipelineDriver {
         self.role_tracker.explain_ms = now.ms + EXPLAIN_AFTER_MS;
         self.role_tracker.last_logged = Some(standing);
         self.role_tracker.count(standing, now.ms);
-        match standing {
-            RoleStatus::Looking => tracing::info!("looking for a leader"),
-            RoleStatus::Following { leader, serving: false } => tracing::info!(peer = leader, "synchronizing with the leader"),
-            RoleStatus::Following { leader, serving: true } => tracing::info!(peer = leader, "following the leader"),
-            RoleStatus::Leading { epoch, established: false } => tracing::info!(epoch, "elected leader"),
-            RoleStatus::Leading { epoch, established: true } => tracing::info!(epoch, "leading"),
-        }
         let is_led = matches!(standing, RoleStatus::Leading { established: true, .. } | RoleStatus::Following { serving: true, .. });
         if is_led != std::mem::replace(&mut self.role_tracker.has_leader, is_led) {
             if is_led {

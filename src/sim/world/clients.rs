@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::checker::ConnKey;
+use crate::workload::RequestClass::{Create, Delete, Ephemeral, Get, Register, RemoveTree, Set, Sync};
+use crate::workload::RequestMix;
 
 /// A client and its connection.
 pub(super) struct ClientSlot {
@@ -24,6 +26,12 @@ struct SimClientLink {
 impl ClientSlot {
     pub fn new(id: u64, plan: &SimPlan, dice: &mut SimRng) -> ClientSlot {
         let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, dice);
+        if plan.is_lastingly_slow() {
+            // No request transfers leadership, so every election is the servers' own decision.
+            client.swarm = RequestMix::only(&[Create, Ephemeral, Delete, RemoveTree, Set, Get, Sync, Register]);
+            client.is_patient = id == 0;
+            client.behave();
+        }
         client.swarm.servers = plan.servers();
         if plan.reconfigures && id == 0 {
             client.operate();
@@ -37,6 +45,10 @@ impl ClientSlot {
         format!("{} at {at:?}", self.client.describe())
     }
 
+    pub fn server(&self) -> Option<u16> {
+        self.link.as_ref().map(|link| link.server)
+    }
+
     /// Whether the client is connected and has no request in flight.
     pub fn is_idle(&self) -> bool {
         self.link.is_some() && self.client.is_idle()
@@ -45,7 +57,8 @@ impl ClientSlot {
 
 impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
-        let next_us = if self.faults_over { 40_000 } else { 1000 } + self.dice.below(8000) as u64;
+        let busy_us = if self.plan.is_lastingly_slow() { 200_000 } else { 1000 };
+        let next_us = if self.faults_over { 40_000 } else { busy_us } + self.dice.below(8000) as u64;
         self.after(next_us, SimEvent::ClientTurn { client });
         let now_ms = self.now_ms();
         let slot = &mut self.clients[client];

@@ -6,6 +6,7 @@ use falconer_core::log::disk::Errno;
 use falconer_core::pipeline::work::FatalDiskError;
 use falconer_core::sequencer::ListAnnouncement;
 use falconer_core::testing::disk::DiskFault;
+use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -21,7 +22,7 @@ impl World {
             match out {
                 ProcessEffect::Send { peer, message } => {
                     message.batch.iter().for_each(|batch| self.invariants.spreads(server, batch));
-                    self.send(server, peer, &message.to_frame());
+                    self.send(server, peer, message);
                 }
                 ProcessEffect::Disconnect { peer, why } => {
                     if !self.liars.contains(&server) && !self.liars.contains(&peer) {
@@ -56,19 +57,22 @@ impl World {
         }
     }
 
-    fn send(&mut self, server: u16, peer: u16, frame: &[u8]) {
+    fn send(&mut self, server: u16, peer: u16, encoded: EncodedPeerMessage) {
         let Some(generation) = self.net.generation(server, peer) else { return };
         let known = self.machines[&server].process.as_ref().and_then(|p| p.links.current(peer));
         if known != Some(generation) {
             return;
         }
+        let frame = &encoded.to_frame();
         assert_eq!(frame_len(frame), Ok(Some(frame.len())), "servers send complete frames");
         let message = (frame[4] != ListAnnouncement::KIND).then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);
             self.on_forward(server, peer, message);
         }
-        if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.dice) {
+        if self.net.is_slow(server, peer, self.now_us) {
+            self.send_slowly(server, peer, generation, encoded);
+        } else if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.dice) {
             self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             if matches!(message, Some(PeerMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch) {
                 self.usurp_between(peer, at_us);

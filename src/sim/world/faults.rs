@@ -19,6 +19,7 @@ impl World {
         }
         let fault = self.plan.faults[index].1;
         let kind = self.strike_process(fault).or_else(|| self.strike_network(fault)).or_else(|| self.strike_disk(fault, index));
+        let kind = kind.or_else(|| self.strike_slowness(fault, index));
         if let Some(kind) = kind.or_else(|| self.strike_as_operator(fault, index)) {
             *self.report.faults.entry(kind).or_default() += 1;
         }
@@ -434,7 +435,7 @@ impl World {
     }
 
     /// Cuts the server's power and replaces its disk with an empty one.
-    fn wipe(&mut self, server: u16, down_us: u64) {
+    pub(super) fn wipe(&mut self, server: u16, down_us: u64) {
         self.crash(server, true, down_us);
         self.put_in_empty_disk(server, false);
     }
@@ -461,6 +462,7 @@ impl World {
             reconfigures: self.plan.reconfigures,
             shards: self.plan.shards,
             election_timeout_ms: self.plan.election_timeout_ms,
+            sync_limit_ms: if self.plan.is_lastingly_slow() { 10_000 } else { 5 * self.plan.election_timeout_ms },
             counter_max: self.plan.counter_max,
             snapshot_txns: self.plan.snapshot_txns,
             linearizable_reads: self.plan.linearizable_reads,
@@ -521,6 +523,7 @@ impl World {
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
         self.net.heal();
+        self.net.speed_up();
         self.net.calm = true;
         self.finish_edits();
         for server in 1..=self.plan.servers() {

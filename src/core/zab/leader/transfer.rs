@@ -5,6 +5,7 @@
 //! leader with a full disk transfers leadership only if a quorum of the others has space.
 
 use crate::zab::learners::Learner;
+use crate::zab::transitions::Cause;
 use crate::zab::{Zab, ZabRole};
 use falconer_wire::zxid::Zxid;
 
@@ -30,7 +31,7 @@ impl Zab {
             return false;
         }
         let me = self.me();
-        let new = self.now_ms < leader.kept_since_ms + self.config.election_timeout_ms;
+        let new = self.now_ms < leader.kept_since_ms + self.timeouts.write_ms(self.now_ms);
         let has_room = |s: u16| if s == me { !self.full } else { leader.learners.get(&s).map_or(new, |l| l.counts && !l.full) };
         !self.voters.is_quorum(has_room)
     }
@@ -53,14 +54,11 @@ impl Zab {
         if leader.successor > 0 {
             return leader.successor;
         }
-        let silent_ms = self.config.election_timeout_ms;
-        let could = |(id, learner): &(&u16, &Learner)| {
-            learner.could_lead() && self.voters.is_voter(**id) && self.now_ms < learner.heard_ms + silent_ms
-        };
+        let could = |(id, learner): &(&u16, &Learner)| learner.could_lead() && self.voters.is_voter(**id) && self.hears(**id);
         leader.learners.iter().filter(could).map(|(id, learner)| (learner.acked, *id)).max().map_or(0, |(_, id)| id)
     }
 
-    /// Starts a leadership transfer to `server`. The transfer is abandoned if it has not caught up within an election timeout.
+    /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up in time.
     pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
         let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
         let (first, votes) = (Zxid::begin(self.epoch()), self.voters.is_voter(server));
@@ -90,7 +88,7 @@ impl Zab {
     /// Starts a leadership transfer if this server is no longer a voter, or if its disk is full and a quorum of the others has space
     /// (otherwise the next leader could not accept writes either). Abandons a transfer that has timed out, unless this server was removed.
     pub(super) fn consider_leadership_transfer(&mut self) {
-        let (now_ms, timeout_ms) = (self.now_ms, self.config.election_timeout_ms);
+        let (now_ms, timeout_ms) = (self.now_ms, self.timeouts.write_ms(self.now_ms));
         let may = self.full && self.others_can_lead(Zxid::begin(self.epoch()));
         let is_voted_out = self.is_voted_out();
         let Some(leader) = self.leader() else { return };
@@ -123,14 +121,19 @@ impl Zab {
     pub fn yield_to_others(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         if self.is_yielding() && self.others_can_lead(self.appended().zxid) {
-            if self.is_voted_out() {
+            let cause = if self.is_voted_out() {
                 falconer_wire::mark!("leadership transferred by a removed voter");
-            } else if matches!(&self.role, ZabRole::Leader(leader) if leader.successor > 0) {
+                Cause::TransferAfterRemoval
+            } else if let ZabRole::Leader(leader) = &self.role
+                && leader.successor > 0
+            {
                 falconer_wire::mark!("leadership transferred to a chosen successor");
+                Cause::TransferTo(leader.successor)
             } else {
                 falconer_wire::mark!("leadership transferred because of a full disk");
-            }
-            self.become_looking(true);
+                Cause::TransferForSpace
+            };
+            self.become_looking(true, cause);
         }
     }
 }

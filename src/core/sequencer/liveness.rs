@@ -1,0 +1,40 @@
+//! Signs of life between servers, and the bound that they put on session expiry.
+
+use super::Sequencer;
+use super::deadlines::SessionHolder;
+use falconer_wire::mutant;
+
+impl Sequencer {
+    /// Starts a loop iteration, in which part of a message has arrived from each of the peers in `receiving`.
+    pub(crate) fn begin_iteration(&mut self, receiving: impl Iterator<Item = u16>, now_ms: u64) {
+        self.zab.begin_iteration(now_ms);
+        receiving.filter(|_| !mutant!(OnlyWholeMessagesCount)).for_each(|peer| self.zab.on_partial_message(peer, now_ms));
+    }
+
+    /// Sends a heartbeat or an acknowledgement, if one is due, while a background thread holds up the loop iterations.
+    pub(crate) fn keep_alive(&mut self, now_ms: u64) {
+        if !mutant!(BusyServerFallsSilent) {
+            self.zab.keep_alive(now_ms);
+        }
+        self.drain_zab_effects(now_ms);
+    }
+
+    /// Returns how long a peer link may receive nothing before it is closed.
+    pub fn link_timeout_ms(&self) -> u64 {
+        self.zab.link_timeout_ms()
+    }
+
+    /// Logs the role changes after the first `logged` with their causes, and returns the total.
+    pub fn log_role_changes(&self, logged: u64) -> u64 {
+        self.zab.log_role_changes(logged)
+    }
+
+    /// Stops waiting for activity reports that are `syncLimit` late, so that no follower delays the expiry of a session for longer.
+    pub(super) fn limit_wait_for_reports(&mut self, now_ms: u64) {
+        let at_ms = now_ms.saturating_sub(self.config.zab.ack_stall_ms);
+        let deadlines = &mut self.leadership.expect_leader().deadlines;
+        for server in self.zab.learner_ids().filter(|_| !mutant!(ExpiryWaitsForCatchUp)) {
+            deadlines.report(SessionHolder::Server(server), at_ms);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The recent role changes of this server, each with its cause, for the server's log.
+
+use super::{RoleStatus, Zab, ZabRole};
+use std::collections::VecDeque;
+use std::fmt;
+
+/// More role changes than one loop iteration makes.
+const TRANSITIONS_KEPT: usize = 16;
+
+/// Why the role changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    Started,
+    Stopping,
+    HistoryConflict,
+    LeaderLinkClosed(u16),
+    LeaderSilent {
+        leader: u16,
+        silent_ms: u64,
+    },
+    LeaderSteppedDown(u16),
+    /// This peer campaigns or leads in a later epoch.
+    Superseded(u16),
+    PreVotesGranted,
+    Renewal,
+    VotesGranted,
+    VotesRejected,
+    CampaignTimedOut {
+        after_ms: u64,
+    },
+    Voted,
+    Invited,
+    FirstRecordCommitted,
+    QuorumSilent {
+        silent_ms: u64,
+    },
+    DiskLags {
+        lag_ms: u64,
+        bytes: usize,
+    },
+    TransferAfterRemoval,
+    TransferTo(u16),
+    TransferForSpace,
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Cause::Started => write!(f, "this server has started"),
+            Cause::Stopping => write!(f, "this server is stopping"),
+            Cause::HistoryConflict => write!(f, "the leader lacks writes that this server has committed"),
+            Cause::LeaderLinkClosed(leader) => write!(f, "the link to leader {leader} closed"),
+            Cause::LeaderSilent { leader, silent_ms } => write!(f, "leader {leader} was silent for {silent_ms} ms"),
+            Cause::LeaderSteppedDown(leader) => write!(f, "leader {leader} stepped down"),
+            Cause::Superseded(peer) => write!(f, "server {peer} announced a newer leadership"),
+            Cause::PreVotesGranted => write!(f, "a quorum has no leader"),
+            Cause::Renewal => write!(f, "the leader renews its epoch"),
+            Cause::VotesGranted => write!(f, "a quorum voted for this server"),
+            Cause::VotesRejected => write!(f, "voters have promised the epoch to another candidate"),
+            Cause::CampaignTimedOut { after_ms } => write!(f, "no quorum voted within {after_ms} ms"),
+            Cause::Voted => write!(f, "this server voted for it"),
+            Cause::Invited => write!(f, "it leads the ensemble"),
+            Cause::FirstRecordCommitted => write!(f, "the first record of the epoch is committed"),
+            Cause::QuorumSilent { silent_ms } => write!(f, "no contact with a quorum within the timeout of {silent_ms} ms"),
+            Cause::DiskLags { lag_ms, bytes } => write!(f, "the local disk lags by {lag_ms} ms and {bytes} bytes"),
+            Cause::TransferAfterRemoval => write!(f, "leadership transferred: this server is no longer a voter"),
+            Cause::TransferTo(server) => write!(f, "leadership transferred to server {server}"),
+            Cause::TransferForSpace => write!(f, "leadership transferred: the local disk is full"),
+        }
+    }
+}
+
+struct Transition {
+    to: RoleStatus,
+    is_candidate: bool,
+    epoch: u32,
+    cause: Cause,
+}
+
+#[derive(Default)]
+pub(super) struct Transitions {
+    recent: VecDeque<Transition>,
+    count: u64,
+}
+
+impl Zab {
+    /// Records that the server has just entered its current role.
+    pub(super) fn note_role(&mut self, cause: Cause) {
+        let (is_candidate, epoch) = match &self.role {
+            ZabRole::Candidate(candidate) => (true, candidate.epoch),
+            _ => (false, self.epoch()),
+        };
+        let transition = Transition { to: self.standing(), is_candidate, epoch, cause };
+        if self.transitions.recent.len() == TRANSITIONS_KEPT {
+            self.transitions.recent.pop_front();
+        }
+        self.transitions.recent.push_back(transition);
+        self.transitions.count += 1;
+    }
+
+    /// Logs the role changes after the first `logged`, and returns the total.
+    pub(crate) fn log_role_changes(&self, logged: u64) -> u64 {
+        let Transitions { recent, count } = &self.transitions;
+        let first = recent.len().saturating_sub((count - logged) as usize);
+        for &Transition { to, is_candidate, epoch, cause } in recent.range(first..) {
+            match to {
+                RoleStatus::Looking if is_candidate => tracing::info!(epoch, %cause, "campaigning"),
+                RoleStatus::Looking => tracing::info!(%cause, "looking for a leader"),
+                RoleStatus::Following { leader: peer, serving: false } => {
+                    tracing::info!(peer, epoch, %cause, "synchronizing with the leader")
+                }
+                RoleStatus::Following { leader: peer, serving: true } => tracing::info!(peer, epoch, %cause, "following the leader"),
+                RoleStatus::Leading { established: false, .. } => tracing::info!(epoch, %cause, "elected leader"),
+                RoleStatus::Leading { established: true, .. } => tracing::info!(epoch, %cause, "leading"),
+            }
+        }
+        *count
+    }
+
+    #[cfg(test)]
+    pub(super) fn last_cause(&self) -> Cause {
+        self.transitions.recent.back().expect("the start is recorded").cause
+    }
+}

@@ -1,0 +1,79 @@
+//! Plans with limited bandwidth, long round trips, slow disks and large values. In [`Scenario::LastingSlowness`] they last for the whole
+//! run, and the ensemble must work meanwhile (`world::slowness`).
+
+use crate::plan::{SimFault, SimPlan, WorkloadFocus};
+use crate::scenario::Scenario;
+use falconer_core::testing::random::SimRng;
+use falconer_wire::limits::FRAME_BYTES_MAX;
+
+/// The slowdown of a disk whose writes take 500 ms on average.
+const HALF_SECOND_FSYNC: u64 = 2800;
+/// Longer than any run.
+const LASTING_MS: u64 = 3_600_000;
+
+/// Makes `plan` a run with default timeouts in which one kind of slowness lasts.
+pub(crate) fn lasting_slowness(plan: &mut SimPlan, dice: &mut SimRng) {
+    (plan.voters, plan.observers, plan.reconfigures, plan.founded) = (*dice.pick(&[3, 3, 5]), 0, false, false);
+    (plan.clients, plan.focus, plan.tight, plan.offloads, plan.relays) = (4, WorkloadFocus::Everything, false, false, false);
+    (plan.election_timeout_ms, plan.counter_max, plan.snapshot_txns) = (300, u32::MAX >> 1, 100_000);
+    (plan.duration_ms, plan.events_max) = (30_000, 300_000);
+    let network = |kbit_per_s, round_trip_ms| SimFault::SlowNetwork { kbit_per_s, round_trip_ms, for_ms: LASTING_MS };
+    let slow_disks = |factor, servers: std::ops::RangeInclusive<u16>| {
+        servers.map(move |server| (0, SimFault::SlowDisk { server, factor, for_ms: LASTING_MS }))
+    };
+    let large_write = |client| SimFault::LargeWrite { client, frame_bytes: FRAME_BYTES_MAX };
+    let leader_crash = (12_000 + dice.below(2000) as u64, SimFault::Kill { server: 0, down_ms: 2000 });
+    match dice.below(6) {
+        0 => {
+            plan.faults.push((0, network(*dice.pick(&[700, 700, 5000]), *dice.pick(&[1, 150]))));
+            plan.faults.push((3000, large_write(0)));
+            plan.duration_ms = 35_000;
+        }
+        1 => plan.faults.extend([(0, network(5000, *dice.pick(&[150, 400, 800]))), leader_crash]),
+        2 => {
+            plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters));
+            plan.faults.push((0, network(5000, *dice.pick(&[1, 150]))));
+            plan.faults.extend(dice.chance(50).then_some(leader_crash));
+        }
+        // The server with the fast disk cannot measure how long its voters take.
+        3 => plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters - 1)),
+        // A server with dead clients catches up from nothing, through the large values of an earlier epoch.
+        4 => {
+            plan.faults.extend((0..2).map(|client| (500, large_write(client))));
+            plan.faults.extend([(2500, network(1000, 1)), (3000, SimFault::LoseServerAndClients { server: 1 })]);
+            plan.faults.push((1200, SimFault::Kill { server: 0, down_ms: 1 }));
+            plan.clients = 8;
+        }
+        // Every subtree removal is validated and applied on a background thread that takes up to 700 ms.
+        _ => {
+            plan.faults.extend(slow_disks(300, 1..=plan.voters));
+            (plan.offloads, plan.duration_ms) = (true, 15_000);
+        }
+    }
+}
+
+impl SimPlan {
+    pub(crate) fn is_lastingly_slow(&self) -> bool {
+        self.story == Some(Scenario::LastingSlowness)
+    }
+
+    pub(crate) fn has_large_writes(&self) -> bool {
+        self.faults.iter().any(|(_, fault)| matches!(fault, SimFault::LargeWrite { .. }))
+    }
+
+    /// Adds a period of limited bandwidth to some runs with random faults, and large values to some of those.
+    pub(crate) fn roll_slow_network(&mut self, dice: &mut SimRng) {
+        if self.story.is_some() || !dice.chance(25) {
+            return;
+        }
+        let (kbit_per_s, round_trip_ms) = (*dice.pick(&[300, 5000, 20_000]), *dice.pick(&[1, 10, 50]));
+        let at_ms = dice.below(self.duration_ms as usize / 2) as u64;
+        self.faults.push((at_ms, SimFault::SlowNetwork { kbit_per_s, round_trip_ms, for_ms: self.duration_ms / 2 }));
+        if !self.tight && dice.chance(30) {
+            let frame_bytes = *dice.pick(&[100_000, 300_000, FRAME_BYTES_MAX]);
+            self.faults.push((at_ms, SimFault::LargeWrite { client: dice.below(self.clients), frame_bytes }));
+            self.snapshot_txns = self.snapshot_txns.max(300);
+        }
+        self.faults.sort_by_key(|(at_ms, _)| *at_ms);
+    }
+}
