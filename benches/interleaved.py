@@ -62,7 +62,8 @@ class Row:
     def results(self) -> list[float]:
         if self.baseline is None:
             return self.values[THIS]
-        return [ours / theirs for ours, theirs in zip(self.values[THIS], self.values.get(self.baseline, []), strict=False) if theirs > 0]
+        pairs = zip(self.values.get(THIS, []), self.values.get(self.baseline, []), strict=False)
+        return [ours / theirs for ours, theirs in pairs if theirs > 0]
 
     def verdict(self) -> tuple[str, str]:
         results = self.results()
@@ -70,7 +71,7 @@ class Row:
             return "-", "not measured"
         median = statistics.median(results)
         met, *rounds = (result >= self.bound if self.at_least else result <= self.bound for result in (median, *results))
-        shown = f"{show(median)} ({show(min(results))} to {show(max(results))})"
+        shown = show(median) + (f" ({show(min(results))} to {show(max(results))})" if len(results) > 1 else "")
         return shown, ("met" if met else "missed") + ("" if len(set(rounds)) == 1 else " (the rounds disagree)")
 
 
@@ -321,7 +322,7 @@ def run(parser: argparse.ArgumentParser, parts: dict[str, Callable[[Bench], list
             except (servers.BadRun, RuntimeError, subprocess.SubprocessError) as error:
                 print(f"FAILED {name}: {error}\n", flush=True)
                 status = 1
-    print(f"Medians of {options.rounds} rounds of {options.seconds:g} s on {len(CPUS)} CPUs, Linux {os.uname().release}.",
+    print(f"Medians; rounds: {options.rounds} of {options.seconds:g} s. CPUs: {len(CPUS)}. Linux {os.uname().release}.",
           f"Load average at the start: {load_average:.1f}.\n")
     print_rows(rows)
     print_threads(bench.threads)

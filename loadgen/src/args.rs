@@ -241,6 +241,9 @@ pub struct LoadArgs {
     /// Number of nodes created for each connection before the run.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     pub population: Option<u32>,
+    /// Number of connections that follow the change feed, in addition to the writers.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub consumers: Option<u32>,
     /// Percentage of reads, for workloads with only get and set.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=100))]
     pub read_percent: Option<u32>,
@@ -371,6 +374,7 @@ impl LoadArgs {
         set(&mut spec.outstanding, self.outstanding);
         set(&mut spec.keys, self.keys);
         set(&mut spec.population, self.population);
+        set(&mut spec.consumers, self.consumers);
         if let Some(size) = self.size {
             spec.size = SizeDistribution::Fixed(size);
         }
@@ -460,6 +464,9 @@ mod tests {
             "write -c 20 -k 10",
             "idle -c 2 --threads 3",
             "nonsense",
+            "write --consumers 5",
+            "feed --size 4",
+            "feed -c 20 -k 10",
             "create --read-percent 5",
             "read --root /",
             "read --root /a//b",

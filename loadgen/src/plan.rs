@@ -15,7 +15,9 @@ use crate::server::Server;
 use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
 use crate::worker::WorkerSettings;
-use crate::workload::{Discovery, DiscoveryShared, Fill, FinalCheck, Holders, Idle, Lock, Mix, MixPlan, Queue, Registry, Storm, Workload};
+use crate::workload::{
+    Discovery, DiscoveryShared, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, Lock, Mix, MixPlan, Queue, Registry, Storm, Workload,
+};
 use falconer_runtime::config::Password;
 use falconer_runtime::raise_open_files;
 use std::ops::Range;
@@ -135,6 +137,7 @@ fn worker_settings(target: &TargetArgs, (part, parts): (u32, u32), connections: 
         security: target.security.clone(),
         first_number: numbers.start,
         connections: numbers.len(),
+        passive: 0,
         outstanding: outstanding as usize,
         timeout_ms: target.session_timeout_ms,
         reply_timeout_ms: target.reply_timeout_ms,
@@ -197,14 +200,14 @@ impl RunPlan<'_> {
 
     /// Performs the run, including setup and cleanup.
     pub fn execute(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
-        if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle) {
-            let text = "--reconnect and --at require a mix or idle workload: the other recipes cannot recover from a connection loss";
+        if self.reconnects() && !matches!(self.spec.recipe, Recipe::Mix | Recipe::Idle | Recipe::Feed) {
+            let text = "--reconnect and --at require a mix, idle or feed workload: the other recipes cannot recover from a connection loss";
             return Err(PlanError::Refused(text.into()));
         }
         if let Some(start_at) = self.start_at {
             start_at.check(self.target.limit).map_err(PlanError::Refused)?;
         }
-        ensure_file_limit(self.spec.connections, self.load.threads)?;
+        ensure_file_limit(self.spec.connections + self.spec.consumers, self.load.threads)?;
         prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
         if !self.load.keep {
@@ -243,6 +246,10 @@ impl RunPlan<'_> {
                 self.measure(|plan, part| Discovery::new(plan.paths(), plan.numbers(part), directory.clone()), observer)?
             }
             Recipe::Registry => self.measure(RunPlan::registry, observer)?,
+            Recipe::Feed => {
+                let shared = FeedShared::new(self.paths(), self.spec);
+                self.measure(|plan, part| plan.feed(shared.clone(), part), observer)?
+            }
         };
         judge_recovery(&mut measured.actions, &measured.tally.ticks);
         let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
@@ -277,6 +284,16 @@ impl RunPlan<'_> {
     /// Returns the connection numbers of thread `part`.
     fn numbers(&self, part: u32) -> Range<u32> {
         partition(self.spec.connections, part, self.load.threads)
+    }
+
+    /// Returns the number of feed consumers on thread `part`.
+    fn consumers(&self, part: u32) -> usize {
+        partition(self.spec.consumers, part, self.load.threads).len()
+    }
+
+    fn feed(&self, shared: Arc<FeedShared>, part: u32) -> Feed {
+        let numbers = self.numbers(part);
+        Feed::new(shared, self.keys_of(&numbers), numbers.len(), self.consumers(part))
     }
 
     fn queue(&self, part: u32) -> Queue {
@@ -318,6 +335,9 @@ impl RunPlan<'_> {
             let worker_settings = self.worker_settings((part, parts), connections, self.spec.outstanding);
             let count = worker_settings.connections as u64;
             let settings = WorkerSettings {
+                first_number: worker_settings.first_number + partition(self.spec.consumers, part, parts).start,
+                connections: worker_settings.connections + self.consumers(part),
+                passive: self.consumers(part),
                 ops_max: load.ops.map(|ops| (ops * count).div_ceil(u64::from(connections))),
                 reconnect: self.reconnects(),
                 storm: self.spec.recipe == Recipe::Storm,

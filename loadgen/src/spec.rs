@@ -129,6 +129,8 @@ pub enum Recipe {
     Discovery,
     /// Closes sessions and opens new ones.
     Storm,
+    /// Writes keys while other connections follow Falconer's change feed.
+    Feed,
 }
 
 /// Number of watches of each kind that every connection of a mix maintains.
@@ -188,6 +190,12 @@ pub struct WorkloadSpec {
     pub watches: u32,
     /// Interval at which all connections are dropped and their sessions resumed; 0 disables this.
     pub herd_ms: u32,
+    /// Number of further connections that follow the change feed.
+    pub consumers: u32,
+    /// Percentage of a feed's keys that are written in multis.
+    pub multi_percent: u32,
+    /// Consumers read all changes after the last write, instead of live.
+    pub catch_up: bool,
 }
 
 impl Default for WorkloadSpec {
@@ -210,6 +218,9 @@ impl Default for WorkloadSpec {
             lines: 1,
             watches: 10,
             herd_ms: 0,
+            consumers: 0,
+            multi_percent: 0,
+            catch_up: false,
         }
     }
 }
@@ -240,6 +251,7 @@ const BUILT_IN: &[(&str, &str)] = built_in_names![
     "registry"
     "discovery"
     "watches"
+    "feed"
     "storm"
     "restart-herd"
     "idle"
@@ -308,8 +320,11 @@ impl WorkloadSpec {
         in_range("population", self.population, 0, 1_000_000)?;
         in_range("lines", self.lines, 1, 100_000)?;
         in_range("watches", self.watches, 0, 100_000)?;
-        if self.herd_ms > 0 && self.recipe != Recipe::Mix {
-            return Err("herd-ms: valid only for mixes".into());
+        if self.herd_ms > 0 && !matches!(self.recipe, Recipe::Mix | Recipe::Feed) {
+            return Err("herd-ms: valid only for mixes and feeds".into());
+        }
+        if self.recipe != Recipe::Feed && (self.consumers > 0 || self.multi_percent > 0 || self.catch_up) {
+            return Err("consumers, multi-percent and catch-up are valid only for the feed recipe".into());
         }
         if let KeyDistribution::Zipf(skew) | KeyDistribution::Latest(skew) = self.pick
             && (skew <= 0.0 || skew > 5.0 || skew == 1.0)
@@ -321,9 +336,13 @@ impl WorkloadSpec {
             Recipe::Lock if self.outstanding > 1 => {
                 Err("lock: outstanding must be 1, because a connection waits for one lock at a time".into())
             }
-            Recipe::Registry if self.keys < self.connections => {
+            Recipe::Registry | Recipe::Feed if self.keys < self.connections => {
                 Err(format!("{} keys for {} connections: every connection needs at least one key", self.keys, self.connections))
             }
+            Recipe::Feed if !matches!(self.size, SizeDistribution::Fixed(12..)) => {
+                Err("feed: size must be a constant of at least 12 bytes, because the data identifies its write".into())
+            }
+            Recipe::Feed => in_range("consumers", self.consumers, 1, 1_000_000).and(in_range("multi-percent", self.multi_percent, 0, 100)),
             Recipe::Discovery if self.outstanding > 1 => {
                 Err("discovery: outstanding must be 1, because an instance's restarts cannot overlap".into())
             }

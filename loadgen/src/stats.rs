@@ -102,6 +102,10 @@ pub enum ViolationKind {
     LostEvent,
     /// An unexpected or duplicate watch event.
     DuplicateEvent,
+    /// A change that arrived after a later one.
+    EventOrder,
+    /// Changes that are not grouped as their transaction was.
+    EventGroup,
     /// Two holders of one lock.
     Exclusion,
     /// An unexpected connection loss.
@@ -183,6 +187,8 @@ pub struct Tally {
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
+    /// The time that the slowest feed consumer took to catch up; 0 if none did.
+    pub catch_up_ns: u64,
     /// Operations completed in each 100 ms tick.
     pub ticks: Vec<u32>,
     /// The busiest worker thread.
@@ -203,6 +209,7 @@ impl Tally {
             disconnects: 0,
             expiries: 0,
             events: 0,
+            catch_up_ns: 0,
             ticks: Vec::new(),
             thread: ThreadTime::default(),
             recorded: 0,
@@ -250,6 +257,7 @@ impl Tally {
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;
         self.events += other.events;
+        self.catch_up_ns = self.catch_up_ns.max(other.catch_up_ns);
         self.recorded += other.recorded;
         if self.ticks.len() < other.ticks.len() {
             self.ticks.resize(other.ticks.len(), 0);

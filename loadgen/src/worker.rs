@@ -39,6 +39,8 @@ pub struct WorkerSettings {
     /// Global number of this worker's first connection. Connection n uses server n modulo the number of servers.
     pub first_number: u32,
     pub connections: usize,
+    /// Number of connections at the end that start no operations, but only receive.
+    pub passive: usize,
     /// Maximum in-flight operations per connection.
     pub outstanding: usize,
     /// Requested session timeout.
@@ -95,7 +97,7 @@ pub struct Worker<W: Workload> {
     run_phase: RunPhase,
     /// True once the workload has ended or `ops_max` is reached.
     finished: bool,
-    /// Deadline for the drain, in case some sessions cannot be resumed in order to close them.
+    /// Deadline for the drain, in case some sessions cannot be resumed in order to close them, or a consumer never gets its last change.
     drain_deadline_ns: u64,
     /// Time at which all connections are next dropped.
     next_herd_ns: u64,
@@ -143,6 +145,9 @@ impl<W: Workload> Worker<W> {
     /// Runs until the drain completes. Each event other than [`WorkerEvent::SecondHistogram`] is passed to `tell` at most once.
     pub fn run(mut self, mut notify: impl FnMut(WorkerEvent)) -> WorkerOutcome {
         let result = self.event_loop(&mut notify);
+        if let Some(violation) = self.workload.unfinished().filter(|_| result.is_ok()) {
+            self.meter.violation(violation);
+        }
         let tally = self.meter.tally;
         match result {
             Ok(()) => WorkerOutcome { tally, ledger: self.workload.ledger() },
@@ -183,7 +188,8 @@ impl<W: Workload> Worker<W> {
             }
             self.meter.refresh(now_ns);
             self.meter.passed_seconds().for_each(|second| notify(WorkerEvent::Second(second)));
-            if self.open == self.settings.connections && !std::mem::replace(&mut reported_opened, true) {
+            if !reported_opened && self.open == self.settings.connections && self.workload.is_ready() {
+                reported_opened = true;
                 notify(WorkerEvent::Opened);
             }
             if self.finished && self.links.iter().all(|link| link.running == 0) && !std::mem::replace(&mut reported_finished, true) {
@@ -204,6 +210,11 @@ impl<W: Workload> Worker<W> {
             self.timer.arm(wait_ns)?;
         }
         Ok(Duration::from_nanos(POLL_TIMEOUT_NS))
+    }
+
+    /// Returns the number of connections that start operations.
+    fn active(&self) -> usize {
+        self.settings.connections - self.settings.passive
     }
 
     fn number(&self, index: usize) -> u32 {
@@ -229,7 +240,7 @@ impl<W: Workload> Worker<W> {
             (RunPhase::Measure, Some(pace)) => pace.start(now_ns),
             (RunPhase::Drain, pace) => {
                 *pace = None;
-                if self.settings.reconnect {
+                if self.settings.reconnect || self.settings.passive > 0 {
                     self.drain_deadline_ns = now_ns + self.settings.reply_timeout_ms * MS;
                 }
                 let op = self.workload.default_op();
@@ -275,6 +286,10 @@ impl<W: Workload> Worker<W> {
                 && let Err(broken) = self.links[index].session.tick(now_ns, self.settings.reply_timeout_ms)
             {
                 self.on_disconnect(index, broken.into())?;
+            }
+            // A passive connection may wait for other connections instead of a response.
+            if self.run_phase == RunPhase::Drain && index >= self.active() {
+                self.close_if_idle(index, now_ns);
             }
             self.flush(index)?;
         }

@@ -141,6 +141,7 @@ impl Report {
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;
         self.events += other.events;
+        self.catch_up_s = [self.catch_up_s, other.catch_up_s].into_iter().flatten().reduce(f64::max);
         other.misses.iter().for_each(|(kind, count)| *self.misses.entry(kind.clone()).or_default() += count);
         other.codes.iter().for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);
         self.examples.extend(other.examples.iter().map(named));

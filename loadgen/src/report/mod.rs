@@ -160,6 +160,8 @@ pub struct Report {
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
+    /// The time that the slowest feed consumer took to receive all changes of the run afterwards.
+    pub catch_up_s: Option<f64>,
     pub all: Option<LatencySummary>,
     pub service: Option<LatencySummary>,
     pub read: Option<LatencySummary>,
@@ -270,6 +272,7 @@ impl Report {
             disconnects: tally.disconnects,
             expiries: tally.expiries,
             events: tally.events,
+            catch_up_s: (tally.catch_up_ns > 0).then(|| tally.catch_up_ns as f64 / 1e9),
             longest_stall_ms: measured.stall.1.as_secs_f64() * 1000.0,
             longest_stall_at_s: measured.stall.0,
             actions: measured.actions.clone(),

@@ -159,6 +159,9 @@ fn stability_lines(f: &mut String, report: &Report) {
         let (lost, twice) = (wrong("lost-event"), wrong("duplicate-event"));
         let _ = writeln!(f, "  events       {} delivered, {lost} lost, {twice} duplicated", report.events);
     }
+    if let Some(seconds) = report.catch_up_s {
+        let _ = writeln!(f, "  catch-up     {}, {} events/s", us_text(seconds * 1e6), si(report.events as f64 / seconds));
+    }
     if report.disconnects + report.expiries > 0 {
         let _ = writeln!(f, "  connections  {} lost, {} sessions expired", report.disconnects, report.expiries);
     }

@@ -20,10 +20,10 @@ impl<W: Workload> Worker<W> {
 
     /// Distributes the backlog round-robin over the connections with capacity.
     pub(super) fn spread_backlog(&mut self, now_ns: u64) {
-        let mut full = 0;
-        while !self.backlog.is_empty() && full < self.links.len() && !self.finished {
+        let (mut full, active) = (0, self.active().min(self.links.len()));
+        while !self.backlog.is_empty() && full < active && !self.finished {
             let index = self.next_link;
-            self.next_link = (index + 1) % self.links.len();
+            self.next_link = (index + 1) % active;
             if !self.has_capacity(index) {
                 full += 1;
                 continue;
@@ -37,7 +37,7 @@ impl<W: Workload> Worker<W> {
 
     pub(super) fn has_capacity(&self, index: usize) -> bool {
         let link = &self.links[index];
-        link.session.is_open() && (link.running as usize) < self.settings.outstanding
+        index < self.active() && link.session.is_open() && (link.running as usize) < self.settings.outstanding
     }
 
     pub(super) fn begin(&mut self, index: usize, timing: OpTiming, now_ns: u64) {

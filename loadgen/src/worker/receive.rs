@@ -81,7 +81,7 @@ impl<W: Workload> Worker<W> {
                     handle.meter.tally.events += 1;
                     workload.event(&mut handle, &event);
                 }
-                Incoming::Feed { .. } => {}
+                Incoming::Feed { message, .. } => workload.feed(&mut handle, &message),
             }
         });
         self.open += opened;

@@ -4,6 +4,8 @@
 //! ledger of the server's expected state.
 
 mod discovery;
+mod feed;
+mod feed_check;
 mod fill;
 mod final_check;
 mod idle;
@@ -17,6 +19,7 @@ mod storm;
 mod watch_tracker;
 
 pub use discovery::{Discovery, DiscoveryShared};
+pub use feed::{Feed, FeedShared};
 pub use fill::Fill;
 pub use final_check::FinalCheck;
 pub use idle::Idle;
@@ -31,6 +34,7 @@ use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply, Session};
 use crate::stats::{Op, Violation, ViolationKind};
 use falconer_wire::code::Code;
+use falconer_wire::feed::FeedMessage;
 use falconer_wire::jute::{JuteReader, Malformed};
 use falconer_wire::request::Request;
 use falconer_wire::response::WatchEvent;
@@ -89,6 +93,11 @@ pub trait Workload: Send + 'static {
     /// Called when a session is opened or resumed.
     fn opened(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) {}
 
+    /// Returns false while the load must not start, although all sessions are open.
+    fn is_ready(&self) -> bool {
+        true
+    }
+
     /// Starts the connection's next operation, which the worker counts as in flight. Returns false if there are none left.
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, timing: OpTiming) -> bool;
 
@@ -101,6 +110,11 @@ pub trait Workload: Send + 'static {
         handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
     }
 
+    /// Handles a message of the change feed.
+    fn feed(&mut self, handle: &mut ConnectionHandle<'_, Self::Sent>, _message: &FeedMessage<'_>) {
+        handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, "unexpected feed message: no feed was started"));
+    }
+
     /// Called for each request lost with its connection. The request may or may not have been applied.
     fn lost(&mut self, _index: usize, _what: Self::Sent) {}
 
@@ -110,6 +124,11 @@ pub trait Workload: Send + 'static {
     /// Called on an idle connection at the end of the run, to send final checks. Returns true when none remain.
     fn drain_checks(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) -> bool {
         true
+    }
+
+    /// Returns a violation if the run ends before the checks of [`Workload::drain_checks`] are complete.
+    fn unfinished(&self) -> Option<Violation> {
+        None
     }
 
     /// Returns the operation type under which unsent operations are recorded.
