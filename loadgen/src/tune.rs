@@ -55,7 +55,7 @@ impl Knob {
         let mut shards = vec![cpus / 4, cpus / 2];
         shards.retain(|count| *count > 0);
         let shards = Knob { key: "threads.shards".into(), values: shards.into_iter().map(|count| (count as i64).into()).collect() };
-        [shards].into_iter().chain(KNOBS.iter().filter_map(|text| Knob::parse(text).ok())).collect()
+        [shards].into_iter().chain(KNOBS.map(|text| Knob::parse(text).expect("the setting exists"))).collect()
     }
 }
 
@@ -74,13 +74,10 @@ struct Tuning {
 }
 
 impl Tuning {
-    /// `measure` returns the highest rate that settings sustain in a round, or 0 if they meet the goal at no rate.
+    /// `measure` returns the highest rate that settings sustain in a round, or 0 if that is far below the default's.
     fn run(knobs: &[Knob], rounds: u32, mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>) -> Result<Tuning, PlanError> {
         let (default, mut candidate) = (Settings::new(), Settings::new());
         let mut best = measure(&default, 0)?;
-        if best == 0.0 {
-            return Err(PlanError::Refused("the default settings meet the goal at no rate; relax --goal, or use an idle machine".into()));
-        }
         let mut trials = vec![vec![label(&default), si(best), String::new()]];
         for (key, value) in knobs.iter().flat_map(|knob| knob.values.iter().map(|value| (&knob.key, value))) {
             let mut settings = candidate.clone();
@@ -90,6 +87,7 @@ impl Tuning {
                     (best, candidate) = (rate, settings);
                     vec![label(&candidate), si(rate), "kept".into()]
                 }
+                Ok(0.0) => vec![label(&settings), "-".into(), "far below the default".into()],
                 Ok(rate) => vec![label(&settings), si(rate), String::new()],
                 Err(error @ PlanError::ServerStart(_)) => vec![label(&settings), "-".into(), error.to_string()],
                 Err(error) => return Err(error),
@@ -149,20 +147,26 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         return Err(PlanError::Refused(format!("the workload {} completed no operations, so there is no rate to tune", workload.0)));
     }
     let (mut runs, mut invalid_runs) = (0, 0);
+    // The first rating, which is the default's. Later searches start near it, and give up far below it.
+    let mut reference: Option<f64> = None;
     let measure = |settings: &Settings, round: u32| {
         let server = bench.start(settings)?;
-        let at_rate = |rate| {
+        let at_rate = |rate: f64| {
+            if reference.is_some_and(|reference| rate < reference / 4.0) {
+                return Err(PlanError::NoRate { rate, why: String::new() });
+            }
             let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: load.arrivals };
             let report = bench.run(&server, &workload, load, Some(schedule))?;
             (runs, invalid_runs) = (runs + 1, invalid_runs + u32::from(!report.generator.invalid.is_empty()));
             Ok(report)
         };
         // Each round tests different rates. Otherwise a negligible difference could cross the same step every time.
-        let first_rate = saturated.ops_per_s / 2.0 * (1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds));
-        let rate = match knee::find_max(first_rate, &options.goal, at_rate) {
-            Err(PlanError::NoRate { .. }) => 0.0,
+        let offset = 1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds);
+        let rate = match knee::find_max(0.7 * reference.unwrap_or(saturated.ops_per_s) * offset, &options.goal, at_rate) {
+            Err(PlanError::NoRate { .. }) if reference.is_some() => 0.0,
             found => found?.ops_per_s,
         };
+        reference.get_or_insert(rate);
         live.note(&format!("{}: {} ops/s", label(settings), si(rate)));
         Ok(rate)
     };
@@ -230,6 +234,7 @@ mod tests {
 
     #[test]
     fn only_existing_settings_are_searched() {
+        assert_eq!(Knob::defaults(8)[0].values, [2.into(), 4.into()]);
         assert!(Knob::parse("threads.shard=1").is_err() && Knob::parse("threads.shards").is_err());
     }
 }

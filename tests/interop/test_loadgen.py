@@ -1,0 +1,74 @@
+"""The commands and workloads of falconer-loadgen that need a real Falconer. `.ci/long workloads` adds a complete run of `tune`."""
+
+import json
+import os
+import subprocess
+import tomllib
+
+import pytest
+import servers
+
+pytestmark = pytest.mark.falconer_only("the load generator starts Falconer or uses its extensions")
+
+# `cargo test` builds the second.
+LOADGENS = [servers.BINARY.with_name("falconer-loadgen"), servers.ROOT / "target" / "debug" / "falconer-loadgen"]
+LOADGEN = max(LOADGENS, key=lambda path: path.stat().st_mtime if path.exists() else 0)
+SHORT = ["-c", 4, "-o", 2, "-k", 100, "-w", 0, "-d", "500ms", "-t", 1]
+
+
+def loadgen(*arguments, status=0):
+    done = subprocess.run([str(word) for word in (LOADGEN, *arguments)], capture_output=True, text=True)
+    assert done.returncode == status, done.stdout + done.stderr
+    print(done.stdout, done.stderr)
+    return done.stdout + done.stderr
+
+
+def report(server, *arguments):
+    return json.loads(loadgen(*arguments, "--server", f"127.0.0.1:{server.port}", "--json"))
+
+
+def test_ycsb_d_reads_what_it_inserts(server):
+    run = report(server, "ycsb-d", *SHORT[:-4], "--ops", 1000)
+    assert run["checked_at_end"] > 100 and set(run["operations"]) == {"get", "create"}
+
+
+@pytest.mark.parametrize("mode", ["", "herd-ms = 150", "catch-up = true"])
+def test_every_consumer_receives_every_change(server, tmp_path, mode):
+    workload = tmp_path / "feed.toml"
+    workload.write_text(f'recipe = "feed"\nconsumers = 3\nmulti-percent = 20\n{mode}\n')
+    run = report(server, workload, *SHORT[:-1], 2, "--rate", 400)
+    writes = {name: run["operations"][name]["response"]["ops"] for name in ("set", "multi")}
+    assert run["events"] >= 3 * (writes["set"] + 3 * writes["multi"] - 3 * run["unsent"]) > 0
+    assert (run["disconnects"] > 0, run["catch_up_s"] is not None) == ("herd" in mode, "catch-up" in mode)
+
+
+def test_scale_separates_measurements_from_projections(tmp_path):
+    text = loadgen("scale", "write", "--shards", "1,2", "--rounds", 1, "--falconer", servers.BINARY, "--dir", tmp_path, *SHORT)
+    measured, _, projected = text.partition("Projection, not measured")
+    rows = [[cell.strip(" *") for cell in line.split("|")[1:]] for line in measured.splitlines() if line.startswith("| ")]
+    assert [row[0] for row in rows] == ["shards", "1", "2"]
+    assert all(float(cost) > 0 for row in rows[1:] for cost in row[3:6]), "every stage has CPU time"
+    assert "| 64 " in projected or os.cpu_count() > 66
+    assert not list(tmp_path.iterdir())
+
+
+def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):
+    tune = ["tune", "--goal", "p99<1s", "--dir", tmp_path, "--output"]
+    assert "existing directory" in loadgen(*tune, tmp_path / "missing" / "p.toml", status=2)
+    tune.append(tmp_path / "p.toml")
+    assert "unknown setting" in loadgen(*tune, "--try", "threads.nonsense=1", status=2)
+    assert "--rate does not apply" in loadgen(*tune, "--rate", 5, status=2)
+    assert "--falconer" in loadgen(*tune, "--falconer", tmp_path / "missing", status=2)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.may_skip("belongs to .ci/long, because the generator needs an idle CPU")
+@pytest.mark.skipif(os.environ.get("LOADGEN_TUNE") != "1", reason="set LOADGEN_TUNE=1")
+@pytest.mark.time_limit(600)
+def test_tune_writes_a_profile_that_the_server_accepts(tmp_path):
+    profile = tmp_path / "tuned.toml"
+    text = loadgen("tune", "write", "--goal", "p99<1s", "--try", "threads.pipeline=dedicated,nonsense", "--rounds", 2, "--output", profile,
+                   "--falconer", servers.BINARY, "--dir", tmp_path, *SHORT, "--arrivals", "constant")
+    assert "the server did not start" in text
+    assert text.startswith("Best: " if tomllib.loads(profile.read_text()) else "Nothing beats the default beyond noise")
+    subprocess.run([servers.BINARY, "serve", "--profile", profile, "--check"], check=True, cwd=tmp_path, capture_output=True)
