@@ -15,6 +15,7 @@ mod compat;
 pub mod conn_id;
 pub mod cost;
 mod extension;
+pub mod feed;
 pub mod handoff;
 mod id_map;
 pub mod log;

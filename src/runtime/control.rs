@@ -16,6 +16,7 @@ use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::TlsAcceptor;
 use falconer_core::conn_id::ConnId;
+use falconer_core::feed::{ArchiveReply, FeedHub};
 use falconer_core::pipeline::work::TaskResult;
 use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl};
 use falconer_core::sequencer::SequencerQueueStats;
@@ -49,6 +50,7 @@ pub enum CoreMessage {
     /// The response to a four-letter command.
     Answer(ConnId, String),
     LongReply(LongReply),
+    Archive(ArchiveReply),
     /// The result of processing a client's Kerberos token.
     Kerberos(KerberosResult),
     /// Report the core's stats, with the details that the four-letter command `word` needs.
@@ -244,6 +246,7 @@ pub struct ServerShared {
     /// Requests in flight on all shards. Maintained only if they are limited.
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
+    pub(crate) feed: Arc<FeedHub>,
     rates: Mutex<Arc<RateLimiter>>,
     started: Instant,
     /// Set when the admin port is open.
@@ -268,6 +271,7 @@ impl ServerShared {
             leader: Mutex::default(),
             outstanding: AtomicU64::new(0),
             credit_pool: Arc::default(),
+            feed: Arc::default(),
             rates: Mutex::default(),
             started: Instant::now(),
             admin_address: OnceLock::new(),

@@ -140,16 +140,13 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         };
         check_standalone(&config, &state)?;
         let tree = AppliedTree::new(state, position);
-        for core in waiting {
-            // The send fails only if that core has failed, which aborts startup.
-            let _ = core.send(tree.view().clone());
-        }
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
         let node_config = sequencer_config(&config, &recovered, tree.view(), server.cores.len(), seed as u64);
         let node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
-        let journal = Journal::new(&recovered, log_config(&config), seed);
+        let mut journal = Journal::new(&recovered, log_config(&config), seed);
+        journal.retain_history(config.feed.retention_s * 1000, config.feed.retention_mb << 20);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
         let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
@@ -158,6 +155,11 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         if ends.background.has_apply_stage() {
             pipeline.enable_apply_stage(ApplyStageConfig::default());
         }
+        pipeline.set_feed(server.feed.clone());
+        for core in waiting {
+            // The send fails only if that core has failed, which aborts startup.
+            let _ = core.send(pipeline.tree().view().clone());
+        }
         Ok(PipelineDriver::new(ends, pipeline, (boot, id), alone))
     });
     let pipeline = pipeline.transpose()?;
@@ -165,6 +167,8 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
     let mut replica = Shard::new(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view);
     replica.set_restore_enabled(config.admin.restore_enabled);
+    replica.set_feed(server.feed.clone());
+    replica.set_watch_replay(config.watch.replay);
     let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
     Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline, &config.tuning)))
 }

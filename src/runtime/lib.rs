@@ -7,7 +7,7 @@
 //! between cores: mesh (requests up, responses down) and commit_ring (committed batches, to every core)
 //! to other servers: links (threads that connect, accept and authenticate) ──> peers, on the pipeline core
 //! to ZooKeeper learners: learners, one more reader of the commit ring
-//! other threads: background (slow file I/O), questions (four-letter commands), http (admin server),
+//! other threads: background (slow file I/O), feed_archive (old changes), questions (four-letter commands), http (admin server),
 //! kerberos (client tokens), certificates, signals
 //! ```
 
@@ -23,6 +23,7 @@ mod core_loop;
 mod core_thread;
 mod doors;
 mod escape;
+mod feed_archive;
 mod head_start;
 mod http;
 mod kerberos;

@@ -212,6 +212,7 @@ impl AdminHandler {
             replication: pipeline.replication.clone(),
             certificate: self.certificate(),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
+            feed: self.server.feed.stats(),
             latency,
             packets_received: sum(|r| r.figures.received),
             packets_sent: sum(|r| r.figures.sent()),

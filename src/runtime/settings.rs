@@ -8,6 +8,7 @@ use crate::os::sys;
 use crate::os::sys::hash_seed;
 use falconer_core::acl::AuthConfig;
 use falconer_core::acl::schemes::AuthSchemes;
+use falconer_core::feed::FeedConfig;
 use falconer_core::log::LogConfig;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::prepare::PrepareConfig;
@@ -192,6 +193,11 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
         audit: None,
         hash_key,
     }
+}
+
+pub(crate) fn feed_config(config: &Config) -> FeedConfig {
+    let buffer_bytes = (config.feed.buffer_mb << 20) as usize;
+    FeedConfig { buffer_bytes, always_buffer: config.feed.always_buffer || config.watch.replay }
 }
 
 /// The log may use 1/`LOG_SPACE_DIVISOR` of its file system to reach back to the second newest snapshot.

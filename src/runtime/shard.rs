@@ -15,6 +15,7 @@ use crate::ring::{IoEvent, IoRing, ReceivedBuffer, SocketToken};
 use crate::shields::{PortTransport, TlsInput, TlsLayer};
 use crate::sockets::{ClientSockets, ClosedSocket};
 use falconer_core::conn_id::ConnId;
+use falconer_core::feed::ArchiveRead;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::pipeline::{ClockReading, CoreControl};
@@ -41,6 +42,7 @@ pub struct ShardChannels {
     pub up: ByteProducer,
     pub questions: mpsc::Sender<FourLetterRequest>,
     pub long_reads: mpsc::Sender<LongRead>,
+    pub(crate) archive: mpsc::Sender<(usize, ArchiveRead)>,
     /// `None` if Kerberos is not configured.
     pub kerberos: Option<mpsc::Sender<kerberos::KerberosRequest>>,
 }
@@ -267,6 +269,7 @@ impl ShardDriver {
             CoreMessage::Adopt(socket, port) => self.adopt(ring, socket, port),
             CoreMessage::Answer(conn, text) => self.machine.four_letter_answer(conn, text),
             CoreMessage::LongReply(reply) => self.machine.long_reply(reply),
+            CoreMessage::Archive(reply) => self.machine.archive_reply(reply),
             CoreMessage::Kerberos(KerberosResult { conn, step, exchange }) => {
                 if self.machine.kerberos_step(conn, step) {
                     self.exchanges.keep(conn, exchange);
@@ -358,6 +361,9 @@ impl ShardDriver {
         }
         if let Some(read) = self.machine.next_long_read() {
             self.channels.long_reads.send(read).expect("the long-read thread outlives the core");
+        }
+        if let Some(read) = self.machine.next_archive_read() {
+            self.channels.archive.send((self.channels.core, read)).expect("the archive thread outlives the core");
         }
         let is_over =
             |since_ms| now.ms >= since_ms + DRAIN_TIMEOUT_MS && self.machine.is_draining_all() && !self.machine.has_writes_in_flight();

@@ -13,6 +13,7 @@ use crate::config::{self, Config};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
 use crate::doors::ClientListeners;
+use crate::feed_archive;
 use crate::head_start::{PreparedData, SnapshotPreload};
 use crate::http;
 use crate::kerberos;
@@ -33,7 +34,9 @@ use crate::probe;
 use crate::progress::LoadProgress;
 use crate::questions;
 use crate::ring::IoBackend;
+use crate::settings;
 use crate::shard::ShardChannels;
+use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline;
 use falconer_core::shard::rates::RateLimiter;
@@ -173,7 +176,10 @@ impl RunningServer {
     ) -> Result<RunningServer, StartError> {
         let RecoveredData { disk, recovered, mut head_start, progress, membership_file } = data;
         let audit = audit_log(&config)?;
-        let server = Arc::new(ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?);
+        let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?;
+        server.feed = Arc::new(FeedHub::new(settings::feed_config(&config)));
+        let server = Arc::new(server);
+        let archive = feed_archive::start(server.clone(), disk.clone())?;
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
         let progress = Arc::new(progress);
@@ -210,7 +216,8 @@ impl RunningServer {
         let mut cores = Vec::new();
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
             let (questions, kerberos, long_reads) = (questions.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
-            let links = ShardChannels { server: server.clone(), core, commits, downs, up, questions, long_reads, kerberos };
+            let archive = archive.clone();
+            let links = ShardChannels { server: server.clone(), core, commits, downs, up, questions, long_reads, archive, kerberos };
             if core == placements.cores().len() {
                 let doors = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());

@@ -264,6 +264,9 @@ RECORDS = {
     wire.RECONFIG: i32(-1) + string("9") + i32(-1) + i64(-1),
     2001: i32(1),
     2002: b"",
+    2020: string(NODE) + boolean(True) + bytes(33),
+    2021: i32(1),
+    2022: b"",
     wire.ADD_WATCH: string(NODE) + i32(1),
     **dict.fromkeys((wire.CHECK_WATCHES, wire.REMOVE_WATCHES), string(NODE) + i32(3)),
     wire.SET_WATCHES: wire.set_watches_record(0, [CHILD], [], [NODE]),
@@ -274,7 +277,7 @@ every_opcode = pytest.mark.parametrize(("opcode", "needs"), OPCODES)
 
 
 def test_the_table_lists_every_opcode():
-    sources = "".join((servers.ROOT / "src" / "wire" / name).read_text() for name in ("request.rs", "request/extension.rs"))
+    sources = "".join((servers.ROOT / "src" / "wire" / name).read_text() for name in ("request.rs", "request/extension.rs", "feed.rs"))
     modules = re.findall(r"pub mod opcode \{.*?\n\}", sources, re.DOTALL)
     declared = {int(number) for module in modules for number in re.findall(r"pub const \w+: i32 = (-?\d+);", module)}
     assert declared - {wire.AUTH, wire.SASL} == {opcode for opcode, _ in OPCODES}

@@ -6,6 +6,7 @@
 //! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
 //! batch carries a compacted view of the unchanged tree.
 
+use crate::feed::{ChangeBatch, ChangeRecorder};
 use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView};
 use falconer_wire::batch::Batch;
 use falconer_wire::record::Acl;
@@ -25,6 +26,7 @@ pub struct CommittedBatch {
     changes: Vec<CommittedChange>,
     view: Arc<TreeView>,
     times: Option<BatchTimes>,
+    recorded: Option<Arc<ChangeBatch>>,
 }
 
 /// Timestamps of a batch on the event loop's clock; 0 for a stage not reached.
@@ -104,6 +106,12 @@ impl CommittedChange {
 impl CommittedBatch {
     /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
     pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
+        CommittedBatch::apply(state, batch, boot, server, false)
+    }
+
+    /// Like [`CommittedBatch::new`]. With `records`, also records the changes for the change feed.
+    pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
+        let mut recorder = records.then(|| ChangeRecorder::new(state, &batch));
         let count = batch.header().count as usize;
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
@@ -114,7 +122,10 @@ impl CommittedBatch {
             let before = behind_reads.then(|| state.publish());
             // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
-            state.apply(txn, &mut applied, ApplyOptions { results: wants_results, paths: true });
+            match &mut recorder {
+                Some(recorder) => recorder.apply(state, txn, &mut applied),
+                None => state.apply(txn, &mut applied, ApplyOptions { results: wants_results, paths: true }),
+            }
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);
             changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed)));
@@ -124,18 +135,26 @@ impl CommittedBatch {
             steps.push(StoredTxnOutcome { before, results, changes, session, has_skipped: applied.has_skipped });
         }
         drop((applied, ahead));
-        CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None }
+        let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
+        CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None, recorded }
     }
 
     /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
     pub fn replaced(state: &mut TreeState, before: Arc<TreeView>, batch: Arc<Batch>, result: OpResult) -> CommittedBatch {
+        let recorded = Some(Arc::new(ChangeBatch::replacement(&batch, before.applied(), result)));
         let step = StoredTxnOutcome { before: Some(before), results: 0..1, changes: 0..0, session: None, has_skipped: false };
-        CommittedBatch { steps: vec![step], results: vec![result], batch: Some(batch), ..CommittedBatch::nothing(state.publish()) }
+        CommittedBatch {
+            steps: vec![step],
+            results: vec![result],
+            batch: Some(batch),
+            recorded,
+            ..CommittedBatch::nothing(state.publish())
+        }
     }
 
     /// Wraps a view without a batch. Cores that switch to it release the memory of older versions.
     pub fn nothing(view: Arc<TreeView>) -> CommittedBatch {
-        CommittedBatch { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None }
+        CommittedBatch { batch: None, steps: Vec::new(), results: Vec::new(), changes: Vec::new(), view, times: None, recorded: None }
     }
 
     /// Attaches the batch's timestamps.
@@ -150,6 +169,11 @@ impl CommittedBatch {
 
     pub fn batch(&self) -> Option<&Arc<Batch>> {
         self.batch.as_ref()
+    }
+
+    /// Returns the changes for the change feed, if they were recorded.
+    pub(crate) fn recorded(&self) -> Option<&Arc<ChangeBatch>> {
+        self.recorded.as_ref()
     }
 
     /// Returns the tree after the last transaction.

@@ -1,4 +1,4 @@
-//! Reads batches from the log for a peer that lags behind the in-memory window.
+//! Reads batches from the log for a peer or a consumer that lags behind what is in memory.
 //!
 //! Reads run on a background thread, concurrently with the `Journal`. A [`LogReaderMap`] describes the log when the map was made, and each
 //! read verifies that the description still holds. A read never returns a batch that was not durable or data from a reused segment.
@@ -8,7 +8,7 @@ use super::load::copy;
 use super::scan::{LogSegment, ScanEnd, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::file_name;
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::batch::{Batch, BatchError, BatchHeader, LogPosition};
 use std::sync::Arc;
 
 /// The log's segments in order, and its durable position. Cheap to clone and send to another thread.
@@ -45,10 +45,42 @@ pub enum LogReadError {
 /// A map does not notice a truncation, so it may return batches that have since been truncated. After truncating the log, the caller must
 /// discard the results of earlier reads.
 pub fn read<D: Disk>(disk: &D, map: &LogReaderMap, after: LogPosition, bytes_max: usize) -> Result<Vec<Batch>, LogReadError> {
-    let mut feed = LogRangeReader { disk, map, at: after, bytes_max, bytes: 0, batches: Vec::new() };
+    let (mut batches, mut bytes) = (Vec::new(), 0);
+    visit_frames(disk, map, after, |header, frame| {
+        bytes += header.bytes as usize;
+        let fits = batches.is_empty() || bytes <= bytes_max;
+        if fits {
+            batches.push(check_frame(frame)?);
+        }
+        Ok(fits)
+    })?;
+    Ok(batches)
+}
+
+/// Like [`read`], but passes each batch to `take` until that returns false.
+pub(crate) fn for_each<D: Disk>(
+    disk: &D,
+    map: &LogReaderMap,
+    after: LogPosition,
+    mut take: impl FnMut(Batch) -> bool,
+) -> Result<(), LogReadError> {
+    visit_frames(disk, map, after, |_, frame| check_frame(frame).map(&mut take))
+}
+
+fn check_frame(frame: &[u8]) -> Result<Batch, BatchError> {
+    Batch::check(copy(frame, AlignedBuf::with_capacity(frame.len())))
+}
+
+fn visit_frames<D: Disk>(
+    disk: &D,
+    map: &LogReaderMap,
+    after: LogPosition,
+    visit: impl FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>,
+) -> Result<(), LogReadError> {
     if after == map.durable {
-        return Ok(feed.batches);
+        return Ok(());
     }
+    let mut feed = LogRangeReader { disk, map, at: after, visit };
     let holder = map.segments.iter().rposition(|segment| segment.header.base.zxid <= after.zxid).ok_or(LogReadError::Gone)?;
     for (index, segment) in map.segments.iter().enumerate().skip(holder) {
         let until = map.segments.get(index + 1).map_or(map.durable, |next| next.header.base);
@@ -56,21 +88,20 @@ pub fn read<D: Disk>(disk: &D, map: &LogReaderMap, after: LogPosition, bytes_max
             break;
         }
     }
-    Ok(feed.batches)
+    Ok(())
 }
 
-struct LogRangeReader<'d, D: Disk> {
+struct LogRangeReader<'d, D: Disk, V> {
     disk: &'d D,
     map: &'d LogReaderMap,
     /// Position of the last batch read, or the starting position.
     at: LogPosition,
-    bytes_max: usize,
-    bytes: usize,
-    batches: Vec<Batch>,
+    /// Receives each frame and returns whether to continue.
+    visit: V,
 }
 
-impl<D: Disk> LogRangeReader<'_, D> {
-    /// Reads the segment up to `until`. Returns false if `bytes_max` was reached.
+impl<D: Disk, V: FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>> LogRangeReader<'_, D, V> {
+    /// Reads the segment up to `until`. Returns false if the visitor has stopped.
     fn segment(&mut self, segment: &LogSegment, until: LogPosition) -> Result<bool, LogReadError> {
         let slot = segment.header.slot;
         let opened = SegmentReader::open(self.disk, slot, self.map.segment_bytes).map_err(|errno| self.io(slot, 0, errno))?;
@@ -95,7 +126,7 @@ impl<D: Disk> LogRangeReader<'_, D> {
         }
     }
 
-    /// Returns `None` if the starting position is not in the segment, and otherwise whether the byte budget allows more.
+    /// Returns `None` if the starting position is not in the segment, and otherwise whether the visitor wants more.
     fn walk(&mut self, mut walk: SegmentScan, reader: &mut SegmentReader<'_, D>, until: LogPosition) -> Result<Option<bool>, ScanFault> {
         let ends_too_soon = |offset| ScanFault { offset, kind: ScanFaultKind::Inconsistent("the log ends prematurely") };
         while walk.position.zxid < self.at.zxid {
@@ -111,15 +142,10 @@ impl<D: Disk> LogRangeReader<'_, D> {
         while self.at != until {
             let offset = walk.offset;
             let ScanStep::Batch(header, frame) = walk.next(reader)? else { return Err(ends_too_soon(offset)) };
-            let bytes = header.bytes as usize;
-            if !self.batches.is_empty() && self.bytes + bytes > self.bytes_max {
+            if !(self.visit)(&header, frame).map_err(|bad| ScanFault { offset, kind: ScanFaultKind::Batch(bad) })? {
                 return Ok(Some(false));
             }
-            let checked = Batch::check(copy(frame, AlignedBuf::with_capacity(frame.len())));
-            let batch = checked.map_err(|bad| ScanFault { offset, kind: ScanFaultKind::Batch(bad) })?;
-            self.bytes += bytes;
-            self.at = batch.position();
-            self.batches.push(batch);
+            self.at = walk.position;
         }
         Ok(Some(true))
     }

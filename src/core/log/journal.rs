@@ -185,6 +185,16 @@ impl Journal {
         self.space.retain_for_peers(after);
     }
 
+    /// Retains the log and the snapshots from which the last `keep_ms` of changes can be rebuilt, within `bytes_max` of log segments.
+    pub fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
+        self.space.retain_history(keep_ms, bytes_max);
+    }
+
+    /// Returns the zxid after which every change can be rebuilt.
+    pub(crate) fn history_base(&self) -> Zxid {
+        self.space.history_starts().next().unwrap_or(self.space.floor())
+    }
+
     /// Returns whether a batch of any size can be appended: no write is in flight, the log is not being replaced, and there is space.
     pub fn ready(&self) -> bool {
         let free = !self.failed && self.in_flight.is_none() && !self.space.switching();

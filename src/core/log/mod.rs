@@ -39,6 +39,7 @@ pub mod loss;
 pub mod outgoing;
 pub mod recovery;
 pub mod repair;
+mod retention;
 mod scan;
 pub mod segment;
 mod slots;

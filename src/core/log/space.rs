@@ -6,6 +6,7 @@
 use super::disk::Errno;
 use super::feed::LogReaderMap;
 use super::recovery::RecoveredLog;
+use super::retention::HistoryRetention;
 use super::scan::LogSegment;
 use super::segment::{SLOTS_MAX, SegmentHeader};
 use super::snapshot::SnapshotPointer;
@@ -97,6 +98,7 @@ pub(super) struct LogSpace {
     seen: Option<[AckWatermark; SEEN_MAX]>,
     /// Lagging peers still need the batches after this zxid.
     retained: Option<Zxid>,
+    history: HistoryRetention,
     /// A complete local snapshot that the superblock does not reference yet.
     unreferenced_snapshot: Option<SnapshotPointer>,
     snapshots: VecDeque<Zxid>,
@@ -130,6 +132,7 @@ impl LogSpace {
             install: None,
             seen: None,
             retained: None,
+            history: HistoryRetention::default(),
             unreferenced_snapshot: None,
             snapshots: recovered.snapshots.iter().copied().collect(),
             remove: recovered.garbage.iter().copied().collect(),
@@ -239,6 +242,17 @@ impl LogSpace {
     /// See `Journal::retain`.
     pub fn retain_for_peers(&mut self, after: Option<Zxid>) {
         self.retained = after;
+    }
+
+    /// See `Journal::retain_history`.
+    pub fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
+        self.history = HistoryRetention::new(keep_ms, (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32);
+    }
+
+    /// Returns the zxids from which the log can be applied, in order: 0 if it is complete, and those of the snapshots.
+    pub fn history_starts(&self) -> impl Iterator<Item = Zxid> {
+        let base = self.base().map_or(self.floor(), |base| base.zxid);
+        std::iter::once(Zxid::ZERO).chain(self.snapshots.iter().copied()).filter(move |zxid| *zxid >= base)
     }
 
     /// Counts an appended batch towards the next snapshot.
@@ -397,7 +411,9 @@ impl LogSpace {
         let kept = self.retained.map_or(self.floor(), |after| after.min(self.floor()));
         let for_peers = slot < self.config.slots_for_peers && few_before(kept);
         let for_fallback = slot < self.config.slots_for_fallback && few_before(self.fallback());
-        let few = slot < self.config.slots || few_before(self.floor()) || for_peers || for_fallback || self.prepared > 0;
+        let for_history =
+            slot < self.history.slots_max() && self.history.retained_from(self.history_starts(), now_ms).is_some_and(few_before);
+        let few = slot < self.config.slots || few_before(self.floor()) || for_peers || for_fallback || for_history || self.prepared > 0;
         let may = slot < SLOTS_MAX && !(self.segment_refused && now_ms < self.retry_at_ms);
         (few && may).then(|| {
             let (bytes, from) = (self.segment_bytes(), self.prepared);
@@ -418,14 +434,14 @@ impl LogSpace {
                 self.prepared = 0;
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
-            (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written)),
+            (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written, now_ms)),
             (LogJob::RemoveSnapshot { .. }, Ok(())) => {}
             (_, Err(errno)) => return Err(DiskFailure { file: job.file_name(), offset: 0, errno }),
         }
         Ok(SuperblockChanges::default())
     }
 
-    fn on_superblock_written(&mut self, written: Superblock) -> SuperblockChanges {
+    fn on_superblock_written(&mut self, written: Superblock, now_ms: u64) -> SuperblockChanges {
         assert_eq!(written.sequence, self.superblock.sequence + 1);
         let before = std::mem::replace(&mut self.superblock, written);
         if written.slots > before.slots {
@@ -441,23 +457,26 @@ impl LogSpace {
             if let Some(own) = self.unreferenced_snapshot.take() {
                 self.discard_superseded(own);
             }
-            self.on_snapshot_referenced(pointer, 1);
+            self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
             assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));
             self.before_snapshot = None;
-            self.on_snapshot_referenced(pointer, self.config.snapshots_retained);
+            self.on_snapshot_referenced(pointer, self.config.snapshots_retained, now_ms);
         }
         let requested = self.promise.take_if(|promise| *promise == written.promise());
         let promised = requested.or(Some(written.promise()).filter(|promise| *promise != before.promise()));
         SuperblockChanges { promised, installed }
     }
 
-    /// Records that the superblock references a new snapshot, and keeps only the newest `count`.
-    fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize) {
+    /// Records that the superblock references a new snapshot, and keeps only the newest `count` and those of the retained history.
+    fn on_snapshot_referenced(&mut self, pointer: SnapshotPointer, count: usize, now_ms: u64) {
         self.overdue = false;
         self.snapshots.retain(|zxid| *zxid != pointer.position.zxid);
         self.snapshots.push_back(pointer.position.zxid);
-        self.retain(count);
+        self.history.on_snapshot(&self.snapshots, now_ms);
+        let retained_from = self.history.retained_from(self.history_starts(), now_ms);
+        let for_history = retained_from.map_or(0, |from| self.snapshots.iter().filter(|zxid| **zxid >= from).count());
+        self.retain(count.max(for_history.min(self.history.snapshots_max())));
     }
 
     /// Frees all segments after the log floor has risen above them.

@@ -19,12 +19,13 @@ pub struct LargeBatch {
     batch: Arc<Batch>,
     times: Option<BatchTimes>,
     config: PipelineConfig,
+    records: bool,
 }
 
 impl LargeBatch {
     /// Applies the batch. Returns the new `TreeState` and the results.
     pub fn apply(mut self) -> (Box<TreeState>, CommittedBatch) {
-        let committed = CommittedBatch::new(&mut self.state, self.batch, self.config.boot, self.config.server);
+        let committed = CommittedBatch::apply(&mut self.state, self.batch, self.config.boot, self.config.server, self.records);
         (self.state, committed.timed(self.times))
     }
 }
@@ -77,10 +78,10 @@ impl Pipeline {
             self.begin_replacement(batch);
         } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
             self.unapplied.push_back(batch.clone());
-            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config };
+            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config, records: self.feed.is_recording() };
             self.effects.push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
         } else {
-            let committed = self.tree.apply(batch, self.config.boot, self.config.server);
+            let committed = self.tree.apply(batch, self.config.boot, self.config.server, self.feed.is_recording());
             self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
         }
     }

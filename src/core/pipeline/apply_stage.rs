@@ -44,6 +44,7 @@ enum Step {
         times: Option<BatchTimes>,
         boot: u32,
         server: u16,
+        records: bool,
     },
     Return,
 }
@@ -60,9 +61,9 @@ impl StageTask {
     /// Runs the task. `held` keeps the state between the tasks of a stream.
     pub(super) fn run(self, held: &mut Option<Box<TreeState>>) -> StageResult {
         StageResult(match self.0 {
-            Step::Apply { state, batch, times, boot, server } => {
+            Step::Apply { state, batch, times, boot, server, records } => {
                 let state = held.get_or_insert_with(|| state.expect("the first task of a stream carries the state"));
-                let committed = Arc::new(apply_batch(state, batch, boot, server).timed(times));
+                let committed = Arc::new(apply_batch(state, batch, boot, server, records).timed(times));
                 Outcome::Applied { committed, memory_bytes: state.memory_bytes() }
             }
             Step::Return => Outcome::Returned(held.take().expect("only a lent state is recalled")),
@@ -137,7 +138,8 @@ impl Pipeline {
         stage.is_loaded |= is_large;
         stage.in_flight_bytes += batch.bytes().len();
         stage.in_flight.push_back(batch.clone());
-        self.send_to_stage(Step::Apply { state, batch: batch.clone(), times, boot: self.config.boot, server: self.config.server });
+        let (boot, server, records) = (self.config.boot, self.config.server, self.feed.is_recording());
+        self.send_to_stage(Step::Apply { state, batch: batch.clone(), times, boot, server, records });
         true
     }
 

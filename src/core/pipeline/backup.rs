@@ -2,6 +2,7 @@
 //!
 //! The pipeline captures a view and a log position once; a thread that may block does all the reading. Uncommitted data is never included.
 
+use crate::feed::ArchiveSource;
 use crate::log::disk::Disk;
 use crate::log::feed::{self, LogReadError, LogReaderMap};
 use crate::log::snapshot::SnapshotFileEncoder;
@@ -29,6 +30,12 @@ pub struct BackupSource {
 }
 
 impl BackupSource {
+    /// Releases the view, and describes the files to the change feed's archive. `hash_seed`: see [`crate::tree::TreeState::with_seed`].
+    pub fn into_archive_source(self, hash_seed: u64, free_memory_bytes: u64) -> ArchiveSource {
+        let BackupSource { cluster, log, log_base, position, snapshot_zxid, .. } = self;
+        ArchiveSource { cluster, log, log_base, committed: position.zxid, snapshot_zxid, hash_seed, free_memory_bytes }
+    }
+
     /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.
     pub fn snapshot(self, mut take: impl FnMut(Vec<u8>) -> bool) {
         let (mut walk, mut chunk, mut out) = (SnapshotEncoder::new(self.view), Vec::with_capacity(2 * CHUNK_BYTES), Vec::new());

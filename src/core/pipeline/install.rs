@@ -64,6 +64,7 @@ impl Pipeline {
         }
         let (position, Some(state)) = (pointer.position, state.take()) else { return };
         self.tree = AppliedTree::new(*state, position);
+        self.feed.set_loaded_at(self.journal.superblock().cluster, position);
         self.effects.push_back(PipelineEffect::TellAll(CoreControl::Swap(self.tree.view().clone())));
     }
 

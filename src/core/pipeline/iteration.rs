@@ -11,6 +11,7 @@ use super::install::SnapshotInstall;
 use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
 use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
+use crate::feed::FeedHub;
 use crate::handoff::message::ToSequencer;
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
@@ -79,6 +80,7 @@ pub struct Pipeline {
     /// Every core has its view of the tree.
     begun: bool,
     pub(super) stage: ShutdownStage,
+    pub(super) feed: Arc<FeedHub>,
 }
 
 impl Pipeline {
@@ -102,12 +104,19 @@ impl Pipeline {
             compacted_at: Zxid::ZERO,
             begun: false,
             stage: ShutdownStage::Running,
+            feed: Arc::default(),
         }
     }
 
     /// Lets a small batch wait up to `limit_us` for more transactions.
     pub fn set_commit_window(&mut self, limit_us: u64) {
         self.commit_window = CommitWindow::new(limit_us);
+    }
+
+    /// Connects the pipeline to its server's change feed. Call before the first batch is applied.
+    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
+        hub.set_loaded_at(self.journal.superblock().cluster, self.tree.position());
+        self.feed = hub;
     }
 
     pub fn tree(&self) -> &AppliedTree {
@@ -263,6 +272,7 @@ impl Pipeline {
         let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = now.ms + self.config.tick_ms;
+            self.feed.update_stats(|stats| stats.oldest = self.journal.history_base());
             self.node.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
             self.tick_stage(self.node.is_reaping_due(now.ms));
             if self.installing.is_none() && self.shard_messages.is_empty() && !self.tree.is_lent() {

@@ -9,6 +9,7 @@
 use super::work::{BackgroundTask, TaskResult};
 use super::{AppliedTree, ClockReading, PeerEvent, Pipeline, PipelineConfig, PipelineEffect, PipelineInputs, ShardMessage};
 use crate::conn_id::ConnId;
+use crate::feed::{FeedConfig, FeedHub};
 use crate::handoff::committed::CommittedBatch;
 use crate::handoff::message::next_record;
 use crate::log::recovery::RecoveredLog;
@@ -169,10 +170,18 @@ impl SoloServer {
             tokens: VecDeque::new(),
             stalled: None,
         };
+        server.set_feed(FeedConfig::default());
         server.pipeline.begin(server.now);
         server.execute_effects();
         server.settle();
         server
+    }
+
+    /// Configures the change feed. It has no archive, because the log is not stored.
+    pub(crate) fn set_feed(&mut self, config: FeedConfig) {
+        let hub = Arc::new(FeedHub::new(config));
+        self.pipeline.set_feed(hub.clone());
+        self.shards.iter_mut().for_each(|shard| shard.set_feed(hub.clone()));
     }
 
     /// Accepts ZooKeeper learners on the last core, which must have no clients.

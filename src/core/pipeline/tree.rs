@@ -12,9 +12,9 @@ const PARTS_PER_BATCH: usize = 2;
 const PARTS_PER_TICK: usize = 64;
 
 /// Applies a batch, after a share of the compaction work.
-pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
+pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
     state.tidy(PARTS_PER_BATCH);
-    CommittedBatch::new(state, batch, boot, server)
+    CommittedBatch::apply(state, batch, boot, server, records)
 }
 
 /// The `TreeState`, its published view and its log position.
@@ -84,10 +84,10 @@ impl AppliedTree {
         self.position
     }
 
-    /// Applies a batch. `boot` and `server` identify the origins of this run.
-    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
+    /// Applies a batch: see [`CommittedBatch::apply`].
+    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
         self.position = batch.position();
-        let committed = apply_batch(self.state_mut(), batch, boot, server);
+        let committed = apply_batch(self.state_mut(), batch, boot, server, records);
         self.view = committed.view().clone();
         committed
     }

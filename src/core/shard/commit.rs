@@ -22,6 +22,7 @@ impl Shard {
     /// Applies a committed batch: sends each transaction's watch events and then its response, and finally advances the view of the tree.
     /// Responses emitted before the batch must already have been passed to `down`, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
+        self.record_history(committed);
         for (index, (txn, step)) in committed.steps().enumerate() {
             if let Some(view) = step.before {
                 self.advance_view(view);
@@ -71,12 +72,14 @@ impl Shard {
     pub fn replace_state(&mut self, state: Arc<TreeView>) {
         self.on_tree_replaced();
         self.completions.drop_deferred();
+        self.history.reset();
         (self.applied, self.state) = (state.applied(), state);
     }
 
     fn on_tree_replaced(&mut self) {
         self.evict();
         self.sessions.clear_addresses();
+        self.replays.on_tree_replaced();
         self.children_cache = ChildListCache::default();
     }
 
@@ -101,6 +104,7 @@ impl Shard {
     fn detach_session(&mut self, session: i64, ended: bool, requester: Option<ConnId>) {
         if ended {
             self.sessions.on_session_ended(session);
+            self.replays.on_session_ended(session);
         }
         let Some(id) = self.sessions.conn_of(session).filter(|id| requester != Some(*id)) else { return };
         self.with_conn(id, |shard, conn| {
@@ -215,6 +219,11 @@ impl Shard {
             FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
             FromSequencer::Quorum { is_lost } => self.on_quorum_change(is_lost),
             FromSequencer::Left { session, ended, asker } => self.detach_session(session, ended, asker),
+            // The leader has rejected a delivery mark.
+            FromSequencer::Answer { conn, sequence: Origin::NO_REQUEST, what, .. } => match what {
+                SequencerResponse::Drop => self.with_conn(conn, Shard::close),
+                _ => self.replays.restart_confirmation(conn),
+            },
             FromSequencer::Answer { conn, sequence, after, what } => {
                 self.sessions.end_create(conn, if let SequencerResponse::Attached { session, .. } = what { Some(session) } else { None });
                 if self.audit.is_enabled() {

@@ -5,6 +5,7 @@
 use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
 use super::bounds::ShardLimits;
 use super::input::InputBuffer;
+use super::replay::ReplayPhase;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::timing::ResponseStats;
@@ -189,6 +190,7 @@ pub struct ClientConn {
     pub input: InputBuffer,
     /// The client accepts a read-only session, and the server offers them.
     pub(super) accepts_read_only: bool,
+    pub(super) replay: ReplayPhase,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -234,6 +236,7 @@ impl ClientConn {
             figures: ConnStats::default(),
             input: InputBuffer::default(),
             accepts_read_only: false,
+            replay: ReplayPhase::NotStarted,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -275,6 +278,7 @@ impl ClientConn {
     pub fn may_execute(&self, bounds: &ShardLimits, output_bytes: usize) -> bool {
         !self.is_verifying_token()
             && !self.backlog.has_placeholder()
+            && self.replay != ReplayPhase::Running
             && self.pending.len() < bounds.requests_per_connection_max
             && self.held.len() < bounds.held_bytes_max
             && self.unsent() + self.held_reply_bytes < output_bytes

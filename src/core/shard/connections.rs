@@ -66,6 +66,7 @@ impl Shard {
     pub fn sent(&mut self, id: ConnId, buffer: Vec<u8>) {
         self.actions.recycle_output(buffer);
         self.with_conn(id, |shard, conn| {
+            shard.on_sent_to_readers(conn);
             conn.in_flight = 0;
             shard.run(conn);
         });
@@ -105,6 +106,8 @@ impl Shard {
         }
         self.sessions.detach(conn);
         self.delivery.on_conn_closed(conn.id);
+        self.end_feed(conn.id);
+        self.end_replay(conn.id);
         self.scheduler.orphan_writes(conn, self.now_ms);
         if conn.backlog.has_placeholder() {
             self.long_reads.cancel(conn.id);
@@ -136,6 +139,9 @@ impl Shard {
         let is_writable = self.is_writable();
         let is_unserved = |conn: &ClientConn| if conn.is_read_only() { is_writable } else { !open && conn.phase != ConnPhase::FourLetter };
         self.close_where(|conn| is_unserved(conn) || is_undecided(conn));
+        if has_changed {
+            self.replays.marking_conns().into_iter().for_each(|id| self.with_conn(id, Shard::close));
+        }
     }
 
     /// Closes every connection that may have observed the current state.

@@ -138,7 +138,7 @@ impl Shard {
 }
 
 /// Appends the event to the connection's output if the ACL allows it.
-fn send_event(
+pub(super) fn send_event(
     conn: &mut ClientConn,
     event: PendingWatchEvent<'_>,
     cache: &AclResultCache,

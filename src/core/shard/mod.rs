@@ -4,7 +4,8 @@
 //! them and exactly one responds, after the watch events. A shard orders no writes and does no I/O: it returns actions for the event loop.
 //!
 //! [`Shard`] coordinates components that own their state and never refer to it. Its handlers are grouped by input: `connections`,
-//! `connect`, `authenticate`, `requests` and `serve` for clients, `commit` and `events` for the pipeline, and `inspect` for operators.
+//! `connect`, `authenticate`, `requests` and `serve` for clients, `feeds` and `replay` for readers of past changes, `commit` and `events` for
+//! the pipeline, and `inspect` for operators.
 
 mod actions;
 mod audit;
@@ -18,9 +19,11 @@ pub mod conn;
 mod connect;
 mod connection_table;
 mod connections;
+mod consumers;
 mod credit;
 mod events;
 mod extension_reads;
+mod feeds;
 mod handshakes;
 mod input;
 mod inspect;
@@ -29,7 +32,9 @@ mod long_reads;
 pub mod meter;
 mod metrics;
 pub mod rates;
+mod readers;
 pub mod reads;
+mod replay;
 mod requests;
 pub mod sampler;
 mod scheduler;
@@ -48,6 +53,7 @@ pub use login_throttle as guesses;
 pub use long_reads::{LongRead, LongReply};
 pub use metrics::{EnsembleAuthCounts, ShardStats};
 
+use crate::feed::ChangeHistory;
 use crate::handoff::message::ToSequencer;
 use crate::tree::TreeView;
 use crate::watch::Watches;
@@ -87,6 +93,10 @@ pub struct Shard {
     submits: submits::SubmitQueue,
     completions: submits::CompletionQueue,
     delivery: watch_delivery::WatchDelivery,
+    history: ChangeHistory,
+    readers: readers::ReaderQueue,
+    consumers: consumers::Consumers,
+    replays: replay::Replays,
     actions: actions::ActionQueue,
     metrics: metrics::ShardMetrics,
     audit: audit::ShardAuditLog,
@@ -119,6 +129,10 @@ impl Shard {
             submits: Default::default(),
             completions: Default::default(),
             delivery: watch_delivery::WatchDelivery::new(config.hash_key, config.event_work_max),
+            history: Default::default(),
+            readers: Default::default(),
+            consumers: Default::default(),
+            replays: Default::default(),
             actions: Default::default(),
             metrics: Default::default(),
             audit: audit::ShardAuditLog::new(config.audit.clone()),
@@ -160,6 +174,9 @@ impl Shard {
             self.with_conn(id, retry);
         }
         self.scheduler.end_resuming();
+        if self.readers.has_ready() {
+            self.run_readers();
+        }
     }
 
     /// Periodic work: enforces timeouts and reports session activity to the sequencer.
@@ -178,8 +195,9 @@ impl Shard {
         self.sessions.expire_read_only(&self.conns, now_ms).into_iter().for_each(|id| self.with_conn(id, Shard::close));
         self.login_throttle.tidy(now_ms);
         self.enforce_queued_limit();
+        self.tick_readers();
         // The pings of a waiting connection may be queued behind its delayed request.
-        for id in self.scheduler.waiting_conns().chain(self.long_reads.waiting_conns()) {
+        for id in self.scheduler.waiting_conns().chain(self.long_reads.waiting_conns()).chain(self.replays.waiting_conns()) {
             if let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.phase == ConnPhase::Open) {
                 self.sessions.touch(conn, now_ms);
             }
@@ -220,12 +238,13 @@ impl Shard {
 
     /// Returns whether work remains that did not fit in this loop iteration.
     pub fn has_more(&self) -> bool {
-        self.is_stalled() && self.scheduler.is_round_spent() || self.delivery.has_work() || self.actions.has_event_flushes()
+        let has_events = self.delivery.has_work() || self.readers.has_ready() || self.actions.has_event_flushes();
+        self.is_stalled() && self.scheduler.is_round_spent() || has_events
     }
 
     /// Returns whether any connection may have undelivered events.
     pub fn has_arrears(&self) -> bool {
-        self.delivery.has_backlog()
+        self.delivery.has_backlog() || self.readers.has_ready()
     }
 
     /// Returns whether this shard has writes in the pipeline.
@@ -283,6 +302,7 @@ impl Shard {
         self.sessions.assert_invariants(&self.conns);
         self.scheduler.assert_invariants(&self.conns);
         self.completions.assert_invariants();
+        self.consumers.assert_invariants();
         self.delivery.assert_invariants(&self.conns);
     }
 }

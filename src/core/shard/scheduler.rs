@@ -27,6 +27,8 @@ pub(super) enum WaitReason {
     Until(u64),
     /// Until fewer handshakes are in the pipeline. Resumed sessions go before new ones.
     Handshake { is_new: bool },
+    /// Until the connection's watch replay has finished, which then resumes it.
+    Replay,
 }
 
 /// Budget usage and the queues of waiting connections. A connection that has `waits` set is in exactly one queue.
@@ -169,11 +171,12 @@ impl Scheduler {
 
     /// Queues a connection whose next request must wait.
     pub fn wait(&mut self, conn: &mut ClientConn, reason: WaitReason) {
-        if !std::mem::replace(&mut conn.waits, true) {
+        if reason != WaitReason::Replay && !std::mem::replace(&mut conn.waits, true) {
             match reason {
                 WaitReason::Iteration => self.waiting.push_back(conn.id),
                 WaitReason::Until(at_ms) => drop(self.delayed.insert((at_ms, conn.id))),
                 WaitReason::Handshake { is_new } => self.handshakes[usize::from(is_new)].push_back(conn.id),
+                WaitReason::Replay => unreachable!("a replaying connection is in no queue"),
             }
         }
     }

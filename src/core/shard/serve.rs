@@ -7,11 +7,13 @@ use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::long_reads::{LongRead, LongReply};
 use super::reads::{AfterRead, ReadContext, WatchLimit};
+use super::replay::ReplayPhase;
 use super::scheduler::WaitReason;
 use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
 use falconer_wire::code::Code;
+use falconer_wire::feed::{self, FeedRequest};
 use falconer_wire::limits::TURN_WORK_MAX;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
@@ -24,6 +26,21 @@ const SET_WATCHES_CHUNK_BYTES: usize = 128 << 10;
 
 impl Shard {
     pub(super) fn on_read(&mut self, conn: &mut ClientConn, op: i32, frame: &[u8]) -> Result<(), WaitReason> {
+        match op {
+            opcode::SET_WATCHES2 if self.replays_watches() => {
+                self.replay_first(conn, frame)?;
+                self.admit_read(conn, op, frame).inspect(|()| conn.replay = ReplayPhase::NotStarted)
+            }
+            opcode::ADD_WATCH if self.replays_watches() => self.admit_read(conn, op, frame).inspect(|()| self.replays.add_watcher(conn.id)),
+            feed::opcode::FEED => {
+                self.history.keep_buffering(self.now_ms);
+                self.admit_read(conn, op, frame)
+            }
+            _ => self.admit_read(conn, op, frame),
+        }
+    }
+
+    fn admit_read(&mut self, conn: &mut ClientConn, op: i32, frame: &[u8]) -> Result<(), WaitReason> {
         if !self.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
@@ -32,7 +49,8 @@ impl Shard {
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged write. Reads received in one loop
         // iteration share a barrier, because the pipeline sees it only after all of them have arrived.
-        if self.config.linearizable_reads && op != opcode::PING && !conn.is_read_only() && conn.barrier_turn != self.iteration {
+        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || op == feed::opcode::FEED;
+        if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.iteration {
             conn.barrier_turn = self.iteration;
             self.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
         }
@@ -86,12 +104,13 @@ impl Shard {
             return Err(WaitReason::Iteration);
         }
         response::reply(&mut conn.output, xid, self.state.applied(), Code::OK);
+        self.hold_back_zxid(conn, op, body);
         self.record_read(conn, frame, &ids, self.now_us, 0, cursor.paths as u64 * cost::WATCH);
         Ok(())
     }
 
     #[inline]
-    fn read_context<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
+    pub(super) fn read_context<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
         let context = ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, ids);
         ReadContext { conn: conn.id, session: conn.session, work_max: self.config.read_work_max, of_keeper: conn.of_keeper, ..context }
     }
@@ -110,12 +129,16 @@ impl Shard {
 
     fn serve_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Rc<Identities>, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("a held frame has its header") };
+        if FeedRequest::has_opcode(op) {
+            return self.serve_feed_request(conn, frame, ids, at_us);
+        }
         let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.audit.is_enabled()));
         let mut reads = self.read_context(conn, ids);
         let after = reads.serve(xid, op, body, &mut conn.output, &mut denied);
         let reply_bytes = conn.output.len() - before;
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
+        self.hold_back_zxid(conn, op, body);
         if after != AfterRead::TooLong {
             self.scheduler.charge(conn, work);
             self.audit.on_denied_reads(conn, denied);

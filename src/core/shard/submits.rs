@@ -4,6 +4,9 @@ use super::conn::{ClientConn, ConnPhase};
 use crate::conn_id::ConnId;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, ToSequencer};
 use falconer_wire::limits::SUBMITS_BYTES_MAX;
+use falconer_wire::request::opcode;
+use falconer_wire::response;
+use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
@@ -36,12 +39,25 @@ impl SubmitQueue {
     /// Queues a request. Returns its sequence number and the size of the identities sent with it, once per leader generation.
     #[inline]
     pub fn push_request(&mut self, conn: &mut ClientConn, opcode: i32, body: &[u8]) -> (u32, usize) {
-        let (sequence, route) = (conn.take_sequence(), self.leader_generation);
+        let sequence = conn.take_sequence();
+        (sequence, self.push_numbered(conn, sequence, opcode, body))
+    }
+
+    /// Queues a delivery mark for the connection's session: see `feed::watermarks`.
+    pub fn push_delivery_mark(&mut self, conn: &mut ClientConn) {
+        let mut no_operations = Vec::new();
+        response::multi_end(&mut no_operations);
+        self.push_numbered(conn, Origin::NO_REQUEST, opcode::MULTI, &no_operations);
+    }
+
+    #[inline]
+    fn push_numbered(&mut self, conn: &mut ClientConn, sequence: u32, opcode: i32, body: &[u8]) -> usize {
+        let route = self.leader_generation;
         let sends_ids = conn.phase == ConnPhase::Open && conn.ids_told.replace(route) != Some(route);
         let ids = sends_ids.then(|| conn.ids.encoded());
         let request = SubmitRequest { conn: conn.id, sequence, route, opcode, session: conn.session, local: None, ids, body };
         self.push(ToSequencer::Submit(request));
-        (sequence, ids.map_or(0, <[u8]>::len))
+        ids.map_or(0, <[u8]>::len)
     }
 }
 

@@ -65,6 +65,7 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.of_zookeeper(stats);
     list.times(stats);
     list.limits(&stats.limits);
+    list.feed(&stats.feed);
     stats.certificate.iter().for_each(|certificate| list.certificate(certificate));
     stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", MetricValue::Counter(*lost)));
     list.window("10s", &stats.windows.ten_seconds);
@@ -152,6 +153,16 @@ impl MetricList {
             ("snap_count", log.snapshots_sent),
             ("stale_sessions_expired", log.sessions_expired),
         ]);
+    }
+
+    fn feed(&mut self, feed: &falconer_core::feed::FeedStats) {
+        self.add_own("feed_oldest_zxid", MetricValue::Gauge(feed.oldest.0));
+        self.add_own("feed_consumers", MetricValue::Gauge(feed.consumers));
+        self.add_own("feed_changes_sent", MetricValue::Counter(feed.changes_sent));
+        self.add_own("feed_errors", MetricValue::Counter(feed.errors));
+        self.add_own("feed_rebuilds", MetricValue::Counter(feed.rebuilds));
+        self.add_own("watch_replays", MetricValue::Counter(feed.replays));
+        self.add_own("watch_replays_failed", MetricValue::Counter(feed.replays_failed));
     }
 
     fn certificate(&mut self, certificate: &CertificateStatus) {

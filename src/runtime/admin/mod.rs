@@ -77,6 +77,7 @@ pub struct ServerStats {
     pub certificate: Option<CertificateStatus>,
     /// Number of audit log lines dropped, or `None` if audit logging is off.
     pub audit_lost: Option<u64>,
+    pub feed: falconer_core::feed::FeedStats,
     pub latency: Latency,
     pub packets_received: u64,
     pub packets_sent: u64,

@@ -88,6 +88,8 @@ impl Config {
                 snapshot_enabled: true,
                 restore_enabled: true,
             },
+            watch: WatchSettings { replay: false },
+            feed: FeedSettings { buffer_mb: 16, always_buffer: false, retention_s: 0, retention_mb: 1024 },
             metrics: MetricsConfig { address: IpAddr::V4(Ipv4Addr::LOCALHOST), port: 0 },
             log: LoggingConfig { level: "info".into(), format: LogFormat::Text },
             audit: AuditLogConfig { enabled: false, file: None },

@@ -69,6 +69,8 @@ pub struct Config {
     pub learners: LearnerPortsConfig,
     pub features: FeaturesConfig,
     pub container: ContainerConfig,
+    pub watch: WatchSettings,
+    pub feed: FeedSettings,
     pub auth: ClientAuthConfig,
     pub sasl: SaslConfig,
     pub digest_auth: DigestAuth,

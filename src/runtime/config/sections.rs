@@ -321,6 +321,23 @@ pub struct AdminConfig {
     pub restore_enabled: bool,
 }
 
+/// Settings of watches.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WatchSettings {
+    /// Whether a reconnecting client receives the events that its persistent watches have missed.
+    pub replay: bool,
+}
+
+/// The history behind the change feed and watch replay.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedSettings {
+    pub buffer_mb: u64,
+    pub always_buffer: bool,
+    /// 0: only what the data directory holds anyway.
+    pub retention_s: u64,
+    pub retention_mb: u64,
+}
+
 /// A separate HTTP server for metrics and probes, which the [`AdminConfig`] server also provides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetricsConfig {

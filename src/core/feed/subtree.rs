@@ -1,0 +1,50 @@
+//! A resumable walk over a subtree in one version of the tree: parents first, siblings in name order.
+
+use crate::tree::replacement::PARTS;
+use crate::tree::{NodeRef, TreeView, path};
+use std::sync::Arc;
+
+pub(crate) struct SubtreeWalk {
+    view: Arc<TreeView>,
+    top_bytes: usize,
+    is_recursive: bool,
+    /// The node to visit next, or `None` at the end.
+    next: Option<String>,
+}
+
+impl SubtreeWalk {
+    pub fn new(view: Arc<TreeView>, top: &str, is_recursive: bool) -> SubtreeWalk {
+        SubtreeWalk { next: view.find(top).map(|_| top.into()), view, top_bytes: top.len(), is_recursive }
+    }
+
+    pub fn view(&self) -> &Arc<TreeView> {
+        &self.view
+    }
+
+    /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped with its descendants, which getChildren
+    /// would not reveal either; the inner result is then `None`.
+    pub fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
+        let path = self.next.take()?;
+        let node = self.view.find(&path).expect("the walk names only existing nodes");
+        let is_visible = !path::is_within(&path, PARTS) && may_read(node);
+        let first_child = if is_visible && self.is_recursive { node.children().next() } else { None };
+        self.next = first_child.map(|name| join(&path, name)).or_else(|| self.after_subtree(&path));
+        Some(is_visible.then_some(path))
+    }
+
+    /// Returns the next sibling of the node, or of its nearest ancestor that has one.
+    fn after_subtree(&self, mut at: &str) -> Option<String> {
+        while at.len() > self.top_bytes {
+            let parent = path::parent(at)?;
+            if let Some(name) = self.view.find(parent)?.children_after(path::name(at)).next() {
+                return Some(join(parent, name));
+            }
+            at = parent;
+        }
+        None
+    }
+}
+
+fn join(parent: &str, name: &str) -> String {
+    [parent.strip_suffix('/').unwrap_or(parent), "/", name].concat()
+}

@@ -1,0 +1,242 @@
+//! Serves the change feed: starts and ends feeds, and builds their messages.
+//!
+//! A consumer sees a change if it may read the node under the ACL that the node had at that change.
+
+use super::Shard;
+use super::client_limit::ClientLimit;
+use super::conn::{ClientConn, split_header};
+use super::consumers::{Consumer, PATH_BYTES_MAX};
+use super::readers::{Reader, ReaderWait};
+use super::reads::WatchLimit;
+use crate::acl::identities::{AclResultCache, Identities};
+use crate::acl::perm;
+use crate::conn_id::ConnId;
+use crate::cost;
+use crate::feed::{ArchiveRead, ChangeCursor, ChangeHistory, ScanOutcome, SubtreeWalk};
+use crate::tree::path;
+use falconer_wire::code::Code;
+use falconer_wire::feed::{
+    ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedParams, FeedPosition, FeedRequest, FeedStart,
+};
+use falconer_wire::record::Acl;
+use falconer_wire::request::Request;
+use falconer_wire::response;
+
+const PROGRESS_DEFAULT_MS: u64 = 1000;
+/// A snapshot holds an old version of the tree, so it ends if its consumer takes no message for this long.
+const SNAPSHOT_STALL_MS: u64 = 60_000;
+/// Maximum number of nodes visited for one snapshot message.
+const SNAPSHOT_NODES_MAX: u64 = 1000;
+/// Size of a change without its path and data.
+const CHANGE_BYTES: usize = 77;
+
+impl Shard {
+    /// Serves a feed request. A start has waited for a barrier, so this server has every position that any server has reported.
+    #[cold]
+    pub(super) fn serve_feed_request(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Identities, at_us: u64) {
+        let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+        let request = FeedRequest::decode(op, body).map_err(|_| Code::MARSHALLING_ERROR).and_then(|request| match request {
+            FeedRequest::Start(params) => self.admit_feed(conn, params.path, ids).map(|()| request),
+            _ => Ok(request),
+        });
+        response::reply(&mut conn.output, xid, self.state.applied(), request.err().unwrap_or(Code::OK));
+        self.metrics.on_response(conn, xid, op, self.applied, at_us);
+        match request {
+            Ok(FeedRequest::Start(params)) => self.start_feed(conn, params),
+            Ok(FeedRequest::Credit { bytes }) => {
+                if let Some(consumer) = self.consumers.get_mut(conn.id) {
+                    consumer.credit_bytes = consumer.credit_bytes.saturating_add(bytes.into());
+                    self.readers.wake(Reader::Feed(conn.id));
+                }
+            }
+            Ok(FeedRequest::Stop) => self.end_feed(conn.id),
+            Err(_) => {}
+        }
+    }
+
+    /// Checks the path, its ACL and the watch limits.
+    fn admit_feed(&mut self, conn: &ClientConn, top: &str, ids: &Identities) -> Result<(), Code> {
+        if top.len() > PATH_BYTES_MAX || !path::validate(top) {
+            return Err(Code::BAD_ARGUMENTS);
+        }
+        let reads = self.read_context(conn, ids);
+        let is_denied = matches!(reads.readable(top), Err(Code::NO_AUTH));
+        if let Some(WatchLimit { most, what }) = reads.too_many_watches(&Request::AddWatch { path: top.into(), mode: 0 }) {
+            self.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("feed rejected: limit of {most} {what} reached"));
+            return Err(Code::SYSTEM_ERROR);
+        }
+        if is_denied && self.audit.is_enabled() {
+            self.audit.on_denied_read(conn, "feed", top);
+        }
+        if is_denied { Err(Code::NO_AUTH) } else { Ok(()) }
+    }
+
+    fn start_feed(&mut self, conn: &mut ClientConn, params: FeedParams<'_>) {
+        self.end_feed(conn.id);
+        let now = self.history.position_of_view(self.state.applied());
+        let cursor = match params.start {
+            FeedStart::Now | FeedStart::Snapshot => ChangeCursor::at(now),
+            FeedStart::Zxid(zxid) => ChangeCursor::after(zxid),
+            FeedStart::Position(position) if position.cluster != now.cluster => return self.fail_feed(conn, FeedError::OtherEnsemble),
+            FeedStart::Position(position) => ChangeCursor::at(position),
+        };
+        if cursor.position.zxid > now.zxid {
+            // A read-only server has no barrier and may just be behind.
+            let error = if conn.is_read_only() { FeedError::Unavailable } else { FeedError::NotInHistory { newest: now.zxid } };
+            return self.fail_feed(conn, error);
+        }
+        let consumer = Consumer {
+            path: params.path.into(),
+            is_recursive: params.recursive,
+            cursor,
+            snapshot: (params.start == FeedStart::Snapshot).then(|| SubtreeWalk::new(self.state.clone(), params.path, params.recursive)),
+            credit_bytes: if params.credit_bytes == 0 { i64::MAX } else { params.credit_bytes.into() },
+            progress_ms: if params.progress_ms == 0 { PROGRESS_DEFAULT_MS } else { params.progress_ms.into() },
+            reported: None,
+            sent_ms: self.now_ms,
+            is_idle: false,
+        };
+        self.consumers.insert(conn.id, consumer);
+        self.history.hub().update_stats(|stats| stats.consumers += 1);
+        self.readers.wake(Reader::Feed(conn.id));
+    }
+
+    /// Ends the connection's feed, if it has one.
+    pub(super) fn end_feed(&mut self, id: ConnId) {
+        if self.consumers.remove(id) {
+            self.readers.cancel(Reader::Feed(id));
+            self.history.hub().update_stats(|stats| stats.consumers -= 1);
+        }
+    }
+
+    pub(super) fn fail_feed(&mut self, conn: &mut ClientConn, error: FeedError) {
+        tracing::debug!(address = %conn.peer, %error, "ending a change feed");
+        FeedMessage::Error(error).encode_frame(&mut conn.output);
+        self.history.hub().update_stats(|stats| stats.errors += 1);
+        self.end_feed(conn.id);
+    }
+
+    /// Schedules due progress markers, and ends stalled snapshots.
+    pub(super) fn tick_consumers(&mut self) {
+        let (tip, mut stalled) = (self.history.tip().zxid, Vec::new());
+        for (id, consumer) in self.consumers.iter() {
+            if consumer.is_idle && consumer.is_progress_due(tip, self.now_ms) {
+                self.readers.wake(Reader::Feed(id));
+            } else if consumer.snapshot.is_some() && self.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS {
+                stalled.push(id);
+            }
+        }
+        stalled.into_iter().for_each(|id| self.with_conn(id, |shard, conn| shard.fail_feed(conn, FeedError::SnapshotStalled)));
+    }
+
+    /// Sends the consumer's next message, which takes no further transaction once it has `room` bytes.
+    pub(super) fn run_consumer(&mut self, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
+        let Some(consumer) = self.consumers.get_mut(conn.id).filter(|consumer| consumer.credit_bytes > 0) else {
+            return ReaderWait::Nothing;
+        };
+        let (room, acl_cache) = (room.min(consumer.credit_bytes as usize), AclResultCache::default());
+        let may_read = |acl: Option<&[Acl]>| acl.is_none_or(|acl| acl_cache.permits(&self.config.auth, acl, perm::READ, &conn.ids));
+        let message = &mut self.readers.scratch;
+        let (outcome, changes) = if consumer.snapshot.is_some() {
+            (ScanOutcome::Paused, encode_snapshot(consumer, &may_read, room, message, work))
+        } else {
+            if consumer.is_idle {
+                consumer.cursor = ChangeCursor::at(self.history.tip());
+            }
+            encode_changes(consumer, &self.history, &may_read, (room, self.now_ms), message, work)
+        };
+        *work += message.len() as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
+        if !message.is_empty() {
+            consumer.sent_ms = self.now_ms;
+            if consumer.credit_bytes < i64::MAX {
+                consumer.credit_bytes -= message.len() as i64 - 4;
+            }
+            self.actions.attach_output(conn);
+            conn.add_event(message);
+            self.metrics.stats.sent_besides += 1;
+        }
+        let after = consumer.cursor.position.zxid;
+        self.consumers.count_changes_sent(changes);
+        match outcome {
+            ScanOutcome::Paused => return ReaderWait::Turn,
+            ScanOutcome::Missing => return ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
+            ScanOutcome::CaughtUp => self.consumers.set_idle(conn.id),
+            ScanOutcome::Failed(error) => self.fail_feed(conn, error),
+        }
+        ReaderWait::Nothing
+    }
+}
+
+/// Decides whether the consumer may read a node with this ACL. `None` is the open ACL.
+trait ReadCheck: Fn(Option<&[Acl]>) -> bool {}
+
+impl<F: Fn(Option<&[Acl]>) -> bool> ReadCheck for F {}
+
+/// Appends the next snapshot message, and after the last node the marker that ends the snapshot. Returns the number of nodes.
+fn encode_snapshot(consumer: &mut Consumer, may_read: &impl ReadCheck, room: usize, out: &mut Vec<u8>, work: &mut u64) -> u64 {
+    let (walk, position) = (consumer.snapshot.as_mut().expect("checked by the caller"), consumer.cursor.position);
+    let (view, mut paths, mut bytes, mut visited) = (walk.view().clone(), Vec::new(), 0, 0);
+    while bytes < room
+        && visited < SNAPSHOT_NODES_MAX
+        && let Some(step) = walk.step(|node| {
+            bytes += CHANGE_BYTES + node.data_bytes();
+            may_read(Some(view.acl(node.acl_id())))
+        })
+    {
+        visited += 1;
+        bytes += step.as_ref().map_or(0, String::len);
+        paths.extend(step);
+    }
+    *work += visited * cost::NODE;
+    if visited == 0 {
+        (consumer.snapshot, consumer.reported) = (None, Some(position.zxid));
+        FeedMessage::Changes { position, groups: Vec::new() }.encode_frame(out);
+    } else if !paths.is_empty() {
+        let nodes = paths.iter().map(|path| {
+            let node = view.find(path).expect("the walk names only existing nodes");
+            FeedChange { kind: FeedChangeKind::Existing, path, data: node.data(), stat: Some(node.stat()) }
+        });
+        FeedMessage::Snapshot { zxid: position.zxid, nodes: nodes.collect() }.encode_frame(out);
+    }
+    paths.len() as u64
+}
+
+/// Appends the next changes, or a progress marker if one is due, or nothing. Also returns the number of changes.
+fn encode_changes(
+    consumer: &mut Consumer,
+    history: &ChangeHistory,
+    may_read: &impl ReadCheck,
+    (room, now_ms): (usize, u64),
+    out: &mut Vec<u8>,
+    work: &mut u64,
+) -> (ScanOutcome, u64) {
+    let (mut encoder, mut cursor, mut count, mut bytes) = (ChangesEncoder::begin(out), consumer.cursor, 0, 0);
+    let (outcome, scanned) = history.scan(&mut cursor, |batch, group| {
+        let position = FeedPosition { zxid: group[0].zxid, ..batch.end };
+        for change in group.iter().filter(|change| consumer.follows(batch.path(change))) {
+            let is_readable = |index| may_read(batch.acl(index).map(|acl| &**acl));
+            if is_readable(change.acl) {
+                encoder.add_change(position, change.time_ms).extend_from_slice(batch.encoded(change));
+            } else if change.kind == FeedChangeKind::AclChanged && is_readable(change.other_acl) {
+                let revoked = FeedChange { kind: FeedChangeKind::Revoked, path: batch.path(change), data: None, stat: None };
+                revoked.encode(encoder.add_change(position, change.time_ms));
+            } else {
+                continue;
+            }
+            (count, bytes) = (count + 1, bytes + batch.encoded(change).len());
+        }
+        bytes < room
+    });
+    *work += scanned;
+    // A marker vouches for its position, so none is sent before the scan has found the cursor in the history.
+    let is_verified = outcome == ScanOutcome::CaughtUp || scanned > 0;
+    let reached = cursor.position.zxid;
+    consumer.cursor = cursor;
+    if count > 0 || is_verified && consumer.is_progress_due(reached, now_ms) {
+        encoder.finish(cursor.position);
+        consumer.reported = Some(reached);
+    } else {
+        out.clear();
+    }
+    (outcome, count)
+}

@@ -1,0 +1,212 @@
+//! Schedules the readers of the change history: consumers of the feed (`feeds`) and watch replays (`replay`).
+//!
+//! A reader is only a cursor. It runs when it has changes to send and its connection has room for them, so a slow client holds no history
+//! in memory. Readers take turns within a budget per loop iteration, and running one needlessly is harmless.
+
+use super::Shard;
+use super::conn::ClientConn;
+use crate::conn_id::ConnId;
+use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub};
+use crate::handoff::committed::CommittedBatch;
+use falconer_wire::limits::TURN_WORK_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+
+/// Unsent output at which a connection's readers pause.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+/// Work of running a reader, excluding that of its changes.
+const RUN_WORK: u64 = 300;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Reader {
+    Feed(ConnId),
+    Replay(ConnId),
+}
+
+/// The event that a reader needs before it runs again.
+pub(super) enum ReaderWait {
+    Turn,
+    /// Other work must run first, so retrying within this loop iteration is pointless.
+    Iteration,
+    /// The socket must take some of the connection's output.
+    Output,
+    Archive(ArchiveRead),
+    /// The reader has ended, or its owner will wake it.
+    Nothing,
+}
+
+#[derive(Default)]
+pub(super) struct ReaderQueue {
+    ready: BTreeSet<Reader>,
+    blocked: BTreeSet<Reader>,
+    fetching: BTreeMap<Reader, ArchiveRead>,
+    /// The last reader that ran, and the last that fetched. Both queues are served round-robin.
+    last_run: Option<Reader>,
+    last_fetch: Option<Reader>,
+    /// `Some` while an archive read is in flight, with its reader unless that has ended.
+    in_flight: Option<Option<Reader>>,
+    /// Readers that retry at the next tick.
+    delayed: BTreeSet<Reader>,
+    /// Buffer for one message or event.
+    pub scratch: Vec<u8>,
+}
+
+impl ReaderQueue {
+    pub fn wake(&mut self, reader: Reader) {
+        self.ready.insert(reader);
+    }
+
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub fn cancel(&mut self, reader: Reader) {
+        self.ready.remove(&reader);
+        self.blocked.remove(&reader);
+        self.fetching.remove(&reader);
+        self.delayed.remove(&reader);
+        if self.in_flight == Some(Some(reader)) {
+            self.in_flight = Some(None);
+        }
+    }
+
+    fn wait(&mut self, reader: Reader, wait: ReaderWait) {
+        match wait {
+            ReaderWait::Turn | ReaderWait::Iteration => self.wake(reader),
+            ReaderWait::Output => _ = self.blocked.insert(reader),
+            ReaderWait::Archive(read) if self.in_flight != Some(Some(reader)) => _ = self.fetching.insert(reader, read),
+            ReaderWait::Archive(_) | ReaderWait::Nothing => {}
+        }
+    }
+
+    fn pop_ready(&mut self) -> Option<Reader> {
+        let reader = *self.ready.range((self.last_run.map_or(Unbounded, Excluded), Unbounded)).next().or(self.ready.first())?;
+        self.ready.remove(&reader);
+        self.last_run = Some(reader);
+        Some(reader)
+    }
+
+    fn start_fetch(&mut self) -> Option<ArchiveRead> {
+        if self.fetching.is_empty() || self.in_flight.is_some() {
+            return None;
+        }
+        let mut later = self.fetching.range((self.last_fetch.map_or(Unbounded, Excluded), Unbounded));
+        let reader = *later.next().or(self.fetching.first_key_value())?.0;
+        (self.last_fetch, self.in_flight) = (Some(reader), Some(Some(reader)));
+        self.fetching.remove(&reader)
+    }
+}
+
+impl Shard {
+    /// Connects the shard to its server's change feed. Call before it applies a batch, and after `Pipeline::set_feed`.
+    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
+        self.history = ChangeHistory::new(hub);
+    }
+
+    /// Adds a batch to the history before the shard applies it.
+    #[inline]
+    pub(super) fn record_history(&mut self, committed: &CommittedBatch) {
+        let Some(batch) = committed.batch() else { return };
+        let changes = committed.recorded();
+        self.history.on_batch(batch, changes);
+        if !self.consumers.is_empty() {
+            self.consumers.on_batch(changes.map(Arc::as_ref), self.history.previous_tip(), &mut self.readers);
+        }
+        if let Some(changes) = changes.filter(|_| self.replays_watches()) {
+            self.replays.on_batch(changes, &self.sessions);
+        }
+    }
+
+    /// Runs the ready readers until this iteration's budget is spent.
+    pub(super) fn run_readers(&mut self) {
+        let mut work = 0;
+        while work < TURN_WORK_MAX
+            && let Some(reader) = self.readers.pop_ready()
+        {
+            work += self.run_reader(reader);
+        }
+        let sent = self.consumers.take_changes_sent();
+        self.history.hub().update_stats(|stats| stats.changes_sent += sent);
+    }
+
+    fn run_reader(&mut self, reader: Reader) -> u64 {
+        let (Reader::Feed(id) | Reader::Replay(id)) = reader;
+        let mut work = RUN_WORK;
+        self.readers.fetching.remove(&reader);
+        self.with_conn(id, |shard, conn| {
+            // Half of the output limit, so that the connection's requests are still executed.
+            let limit = shard.config.bounds.output_bytes(shard.conns.queued_bytes_with(conn)) / 2;
+            let wait = match (limit.clamp(1, OUTPUT_BYTES_MAX).saturating_sub(conn.unsent()), reader) {
+                (0, _) => ReaderWait::Output,
+                (room, Reader::Feed(_)) => shard.run_consumer(conn, room, &mut work),
+                (room, Reader::Replay(_)) => shard.run_replay(conn, room, &mut work),
+            };
+            if matches!(wait, ReaderWait::Iteration) {
+                work += TURN_WORK_MAX / 8;
+            }
+            shard.readers.wait(reader, wait);
+        });
+        // One large transaction must not leave a large buffer behind.
+        self.readers.scratch.clear();
+        self.readers.scratch.shrink_to(2 * OUTPUT_BYTES_MAX);
+        work
+    }
+
+    /// Handles the completion of a send, before `in_flight` is cleared.
+    #[inline]
+    pub(super) fn on_sent_to_readers(&mut self, conn: &ClientConn) {
+        if !self.readers.blocked.is_empty() {
+            for reader in [Reader::Feed(conn.id), Reader::Replay(conn.id)] {
+                if self.readers.blocked.remove(&reader) {
+                    self.readers.wake(reader);
+                }
+            }
+        }
+        self.replays.on_sent(conn);
+    }
+
+    pub(super) fn tick_readers(&mut self) {
+        let ReaderQueue { ready, delayed, fetching, in_flight, .. } = &mut self.readers;
+        if ready.is_empty() && fetching.is_empty() && in_flight.is_none() {
+            self.history.set_fetched(Vec::new());
+        }
+        ready.append(delayed);
+        if !self.consumers.is_empty() {
+            self.history.keep_buffering(self.now_ms);
+            self.tick_consumers();
+        }
+        self.history.stop_buffering_if_due(self.now_ms);
+        self.tick_replays();
+    }
+
+    /// Takes the next read for the archive. Call at the end of every loop iteration and pass the result to [`Shard::archive_reply`].
+    pub fn next_archive_read(&mut self) -> Option<ArchiveRead> {
+        self.readers.start_fetch()
+    }
+
+    pub fn archive_reply(&mut self, reply: ArchiveReply) {
+        let Some(reader) = self.readers.in_flight.take().expect("an archive read is in flight") else { return };
+        let (Reader::Feed(id) | Reader::Replay(id)) = reader;
+        match (reply.0, reader) {
+            (ArchiveOutcome::Batches(batches), _) => {
+                self.history.set_fetched(batches);
+                let ReaderQueue { ready, fetching, .. } = &mut self.readers;
+                let is_served = |_: &Reader, read: &mut ArchiveRead| read.watermark_of.is_none() && self.history.covers(read.after);
+                ready.extend(fetching.extract_if(.., is_served).map(|(reader, _)| reader));
+                // At once, because the next reply replaces these batches.
+                self.run_reader(reader);
+            }
+            (ArchiveOutcome::NotYet, _) => _ = self.readers.delayed.insert(reader),
+            (ArchiveOutcome::Watermark(watermark), _) => {
+                self.replays.on_watermark(id, watermark);
+                self.readers.wake(reader);
+            }
+            (ArchiveOutcome::Failed(error), Reader::Feed(_)) => self.with_conn(id, |shard, conn| shard.fail_feed(conn, error)),
+            (ArchiveOutcome::Failed(error), Reader::Replay(_)) => {
+                self.replays.on_failed(id, error);
+                self.readers.wake(reader);
+            }
+        }
+    }
+}
