@@ -4,6 +4,7 @@
 pub mod ask;
 pub mod checker;
 pub mod client;
+mod consumer;
 pub mod damage;
 pub mod invariants;
 pub mod lies;

@@ -82,6 +82,10 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("BusyServerFallsSilent", "no heartbeats are sent while a background thread has the tree"),
     ("ExpiryWaitsForCatchUp", "sessions do not expire while their former server catches up"),
     ("NewVersionTooEarly", "a leader uses a version that not all servers support"),
+    ("FeedResumesOneEarly", "a resumed feed repeats the transaction of its position"),
+    ("FeedDeliversUncommitted", "a feed delivers uncommitted transactions from the log"),
+    ("FeedSkipsToLive", "a feed skips the changes between a read from the log and the buffer"),
+    ("FeedSplitsGroups", "a feed message ends within a multi"),
     ("UpgradeGoesUnnoticed", "an upgraded session is closed as if local, and its ephemerals stay"),
 ];
 

@@ -109,6 +109,9 @@ pub struct SimPlan {
     pub observers: u16,
     pub shards: usize,
     pub clients: usize,
+    /// Readers of past changes: one watcher that relies on replay, and consumers of the change feed.
+    #[serde(default)]
+    pub consumers: usize,
     pub focus: WorkloadFocus,
     /// Duration of faults and load. Afterwards all faults heal and the ensemble must converge.
     pub duration_ms: u64,
@@ -178,6 +181,7 @@ impl SimPlan {
             observers,
             shards: 1 + dice.below(2),
             clients: 1 + dice.below(5),
+            consumers: if seed % 10 == 7 && seed > 10 { 4 } else { 0 },
             focus: match dice.below(100) {
                 0..15 => WorkloadFocus::Recipes,
                 15..25 => WorkloadFocus::Permissions,
@@ -333,7 +337,7 @@ impl SimFault {
 
 impl fmt::Display for SimPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let SimPlan { seed, voters, observers, shards, clients, focus, duration_ms, .. } = self;
+        let SimPlan { seed, voters, observers, shards, clients, consumers, focus, duration_ms, .. } = self;
         let SimPlan {
             counter_max,
             snapshot_txns,
@@ -354,7 +358,7 @@ impl fmt::Display for SimPlan {
         } = self;
         writeln!(
             f,
-            "seed {seed}: {voters} voters, {observers} observers, {shards} shards, {clients} clients ({focus:?}), {duration_ms} ms"
+            "seed {seed}: {voters} voters, {observers} observers, {shards} shards, {clients} clients ({focus:?}), {consumers} consumers, {duration_ms} ms"
         )?;
         writeln!(
             f,

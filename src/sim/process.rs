@@ -5,6 +5,7 @@ use crate::links::SimPeerLinks;
 use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
 use falconer_core::conn_id::ConnId;
+use falconer_core::feed::{ArchiveRead, FeedArchive, FeedConfig, FeedHub};
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{FromSequencer, next_record};
 use falconer_core::log::recovery::RecoveredLog;
@@ -49,6 +50,8 @@ pub struct ProcessSettings {
     /// Clients may reconfigure the ensemble.
     pub reconfigures: bool,
     pub shards: usize,
+    /// The run has consumers, and the last shard replays watches.
+    pub has_consumers: bool,
     pub election_timeout_ms: u64,
     /// `syncLimit`, and half of `initLimit`.
     pub sync_limit_ms: u64,
@@ -135,6 +138,8 @@ pub struct SimShard {
     orders: VecDeque<CoreControl>,
     /// Answered in the next loop iteration, after the batches committed by then.
     long_read: Option<LongRead>,
+    /// Likewise.
+    archive_read: Option<ArchiveRead>,
     /// Bytes received from clients, by connection.
     pub inbox: VecDeque<(ConnId, Vec<u8>)>,
     next_tick_ms: u64,
@@ -151,6 +156,9 @@ pub struct SimProcess {
     pub reads: u16,
     pub shards: Vec<SimShard>,
     pub pipeline: Pipeline,
+    pub(crate) feed: Arc<FeedHub>,
+    /// `None` if the run has no consumers.
+    archive: Option<FeedArchive<Rc<SimDisk>>>,
     published: Vec<Arc<CommittedBatch>>,
     /// Maximum number of batches by which a shard may lag.
     ring_slots: usize,
@@ -231,6 +239,7 @@ impl SimProcess {
             answers: VecDeque::new(),
             orders: VecDeque::new(),
             long_read: None,
+            archive_read: None,
             inbox: VecDeque::new(),
             next_tick_ms: 0,
             parting: false,
@@ -255,7 +264,10 @@ impl SimProcess {
         let known = tree.view().members().and_then(|text| Members::parse(text).ok());
         let node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
         let medium = (journal.durable(), journal.superblock().promise().epoch);
+        let feed = Arc::new(FeedHub::new(feed_config(settings)));
         let mut process = SimProcess {
+            archive: settings.has_consumers.then(|| FeedArchive::new(disk.clone(), feed.clone())),
+            feed,
             incarnation,
             reads: settings.version,
             shards,
@@ -276,6 +288,11 @@ impl SimProcess {
             stops: false,
         };
         tune(&mut process.pipeline, settings);
+        process.pipeline.set_feed(process.feed.clone());
+        for (k, shard) in process.shards.iter_mut().enumerate() {
+            shard.replica.set_feed(process.feed.clone());
+            shard.replica.set_watch_replay(settings.has_consumers && k + 1 == settings.shards);
+        }
         process.pipeline.begin(now);
         process.carry_out();
         Ok(process)
@@ -313,7 +330,13 @@ impl SimProcess {
     /// Whether shard `k` has pending input.
     pub fn has_news(&self, k: usize) -> bool {
         let shard = &self.shards[k];
-        shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || shard.long_read.is_some()
+        shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || self.has_reads(k)
+    }
+
+    /// Whether shard `k` waits for a background read, or has consumers to serve.
+    fn has_reads(&self, k: usize) -> bool {
+        let shard = &self.shards[k];
+        shard.long_read.is_some() || shard.archive_read.is_some() || self.archive.is_some() && shard.replica.has_more()
     }
 
     /// Runs one loop iteration of a shard. Returns true if the pipeline has new input.
@@ -329,15 +352,16 @@ impl SimProcess {
         if let Some(read) = shard.long_read.take() {
             shard.replica.long_reply(read.answer());
         }
+        if let Some((read, archive)) = shard.archive_read.take().zip(self.archive.as_mut()) {
+            let source = self.pipeline.backup_source().map(|source| source.into_archive_source(HASH_SEED, u64::MAX));
+            shard.replica.archive_reply(archive.read(source, read, now_ms));
+        }
         if now_ms >= shard.next_tick_ms {
             shard.next_tick_ms = now_ms + TICK_MS;
             shard.replica.tick();
         }
         self.act(k);
-        !self.requests[k].is_empty()
-            || !self.notices.is_empty()
-            || self.pipeline.next_shard_message().is_some()
-            || self.shards[k].long_read.is_some()
+        !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.next_shard_message().is_some() || self.has_reads(k)
     }
 
     fn obey(&mut self, k: usize, order: CoreControl) {
@@ -379,6 +403,7 @@ impl SimProcess {
             shard.submit(requests);
         }
         shard.long_read = shard.long_read.take().or_else(|| shard.replica.next_long_read());
+        shard.archive_read = shard.archive_read.or_else(|| shard.replica.next_archive_read());
         if shard.replica.conns().next().is_none() && std::mem::take(&mut shard.parting) {
             self.notices.push_back(ThreadNotice::Answered);
         }
@@ -498,6 +523,12 @@ fn tune(pipeline: &mut Pipeline, settings: &ProcessSettings) {
     if dice.chance(20) {
         pipeline.set_commit_window(1000);
     }
+}
+
+/// Most servers have a very small buffer, so that consumers often read from the archive.
+fn feed_config(settings: &ProcessSettings) -> FeedConfig {
+    let mut dice = SimRng::new(settings.seed ^ 0xfeed);
+    FeedConfig { buffer_bytes: *dice.pick(&[0, 4 << 10, 32 << 10, 16 << 20]), always_buffer: settings.has_consumers && dice.chance(60) }
 }
 
 fn log_config(settings: &ProcessSettings) -> LogConfig {

@@ -33,6 +33,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 mod clients;
+mod consumers;
 mod effects;
 mod faults;
 mod operator;
@@ -61,6 +62,8 @@ pub struct SimReport {
     pub simulated_ms: u64,
     pub batches: u64,
     pub epochs: u64,
+    /// Changes and replayed or live events that consumers received.
+    pub consumed: u64,
     /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
     /// Hash of all that clients received. Equal seeds give equal traces.
@@ -122,6 +125,9 @@ enum SimEvent {
     ClientTurn {
         client: usize,
     },
+    ConsumerTurn {
+        consumer: usize,
+    },
     /// Delivers a client's bytes to its shard.
     ToServer {
         client: usize,
@@ -171,6 +177,7 @@ pub struct World {
     machines: BTreeMap<u16, SimMachine>,
     net: SimNetwork,
     clients: Vec<clients::ClientSlot>,
+    consumers: Vec<consumers::ConsumerSlot>,
     invariants: InvariantChecker,
     checker: ClientChecker,
     /// No fault is active, so sessions must survive and the leader must not change.
@@ -215,6 +222,7 @@ impl World {
             invariants: InvariantChecker::new(ensemble),
             net: SimNetwork::default(),
             clients: Vec::new(),
+            consumers: Vec::new(),
             checker: ClientChecker::new(checker_settings(&plan)),
             quiet: false,
             digests: BTreeMap::new(),
@@ -244,6 +252,7 @@ impl World {
             world.clients.push(clients::ClientSlot::new(client as u64, &world.plan, &mut world.dice));
             world.at(1000, SimEvent::ClientTurn { client });
         }
+        world.add_consumers();
         for (index, (at_ms, _)) in world.plan.faults.clone().iter().enumerate() {
             world.at(at_ms * 1000, SimEvent::Fault { index });
         }
@@ -381,7 +390,8 @@ impl World {
     /// Asserts that without faults the leader stays (L2) and active sessions survive (G3).
     fn stay_quiet(&mut self) {
         self.quiet = true;
-        let epoch = self.invariants.last_committed().epoch();
+        let settled_at = self.invariants.last_committed();
+        let epoch = settled_at.epoch();
         // The zxid counter may run out, and a leader with a full disk transfers leadership.
         let mut may_end = self.plan.counter_max < 1000 || self.is_any_disk_full();
         let end_us = self.now_us + QUIET_MS * 1000;
@@ -393,6 +403,7 @@ impl World {
             assert!(may_end || self.invariants.last_committed().epoch() == epoch, "L2: a new epoch starts without any fault");
         }
         self.check_clients();
+        self.check_consumers(settled_at);
         let last = self.invariants.last_committed();
         let shards = self.machines.values().filter_map(|m| m.process.as_ref()).flat_map(|p| &p.shards);
         shards.filter(|s| s.replica.applied() == last).for_each(|s| self.checker.same_state(s.replica.state()));
@@ -415,7 +426,7 @@ impl World {
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
             self.now_us = at_us;
             self.report.events += 1;
-            if !matches!(event, SimEvent::ClientTurn { .. }) {
+            if !matches!(event, SimEvent::ClientTurn { .. } | SimEvent::ConsumerTurn { .. }) {
                 self.handle(event);
             }
         }
@@ -488,6 +499,7 @@ impl World {
             SimEvent::TaskDone { server, incarnation, lane } => self.task_done(server, incarnation, lane),
             SimEvent::Restart { server } => self.restart(server),
             SimEvent::ClientTurn { client } => self.client_turn(client),
+            SimEvent::ConsumerTurn { consumer } => self.consumer_turn(consumer),
             SimEvent::ToServer { client, generation } => self.server_receives(client, generation),
             SimEvent::ToClient { client, generation } => self.client_receives(client, generation),
             SimEvent::Fault { index } => self.strike(index),
@@ -811,6 +823,7 @@ mod tests {
             observers: 0,
             shards: 1,
             clients: 5,
+            consumers: 0,
             focus: WorkloadFocus::Everything,
             duration_ms: end_ms,
             events_max: 200_000,

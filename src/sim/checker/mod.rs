@@ -11,9 +11,11 @@
 //!   `G4` no late expiry, `G5` a closed session stays closed, `G6` session moves, `G7` local sessions (`local`).
 //! * `X1` one holder of a lock, `X2` each item once, `X3` each increment counted (`recipes`).
 //! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6` readable, `W7` in order.
+//! * `K1` to `K5` the change feed and watch replay (`feed`).
 //!
 //! The checker has no clock or network: the world reports events in the order in which they happened.
 
+pub(crate) mod feed;
 mod local;
 mod order;
 mod replies;
@@ -237,6 +239,8 @@ pub struct ClientChecker {
     conns: BTreeMap<CheckedConnId, CheckedConn>,
     keys: BTreeMap<ConnKey, CheckedConnId>,
     next_link: u64,
+    consumer_conns: BTreeSet<ConnKey>,
+    keeps_history: bool,
     /// The owner and last activity of each open session.
     clocks: BTreeMap<i64, CheckedSessionClock>,
     /// Local sessions.
@@ -274,6 +278,8 @@ impl ClientChecker {
             conns: BTreeMap::new(),
             keys: BTreeMap::new(),
             next_link: 0,
+            consumer_conns: BTreeSet::new(),
+            keeps_history: false,
             clocks: BTreeMap::new(),
             locals: BTreeMap::new(),
             forgetful: BTreeSet::new(),
@@ -308,7 +314,8 @@ impl ClientChecker {
 
     /// Returns an open session, chosen by `pick`, for a client to take over.
     pub fn some_session(&self, pick: u64) -> Option<(i64, [u8; 16])> {
-        let open = self.model.open_sessions().map(|(id, session)| (id, session.password));
+        let is_of_client = |id: &i64| self.clocks.get(id).is_none_or(|clock| clock.owner != feed::CONSUMER);
+        let open = self.model.open_sessions().filter(|(id, _)| is_of_client(id)).map(|(id, session)| (id, session.password));
         let all: Vec<_> = open.chain(self.locals.iter().map(|(id, local)| (*id, local.password))).collect();
         Some(all[pick.checked_rem(all.len() as u64)? as usize])
     }
@@ -437,7 +444,7 @@ impl ClientChecker {
     /// Drops model history that no future frame can refer to, as bounded by the slowest live connection.
     fn forget(&mut self) {
         // A new local session may see an older state than any other connection.
-        if self.settings.local_sessions {
+        if self.settings.local_sessions || self.keeps_history {
             return;
         }
         let floor = self.conns.values().filter(|c| c.live && c.attached).map(|c| c.zxid).min();

@@ -34,6 +34,8 @@ impl ClientChecker {
         let origin = ConnKey::from(&txn.origin);
         if origin == ConnKey::from(&Origin::default()) {
             self.check_server_txn(txn, now_ms);
+        } else if self.consumer_conns.contains(&origin) {
+            self.check_consumer_txn(txn, now_ms);
         } else if txn.origin.sequence == Origin::NO_REQUEST {
             self.check_prerequisite_txn(txn, origin);
         } else {

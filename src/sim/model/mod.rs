@@ -4,12 +4,14 @@
 //! Quotas and limits are not modelled; simulated clients do not reach them.
 
 pub mod access;
+pub(crate) mod feed;
 pub mod old_tree;
 mod read;
 mod write;
 
 pub use write::{ModelChange, ModelOutcome};
 
+use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::record::{Acl, AuthId, Stat};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -102,6 +104,9 @@ pub struct Model {
     notices: VecDeque<WatchTrigger>,
     /// Number of watch triggers dropped before the first one kept.
     notices_before: u64,
+    /// Every node change and every restore. They are never dropped.
+    changes: Vec<feed::ModelFeedChange>,
+    restores: Vec<Zxid>,
     touched: Vec<TouchedEntry>,
     /// Entries with history that `forget` can drop, by zxid.
     stale: VecDeque<(Zxid, TouchedEntry)>,
@@ -145,6 +150,8 @@ impl Model {
             time_ms: 0,
             notices: VecDeque::new(),
             notices_before: 0,
+            changes: Vec::new(),
+            restores: Vec::new(),
             touched: Vec::new(),
             stale: VecDeque::new(),
             forgotten: Zxid::ZERO,
@@ -329,6 +336,12 @@ impl Model {
         let acl = self.now(path).expect("the node exists when its notice is recorded").acl.clone();
         let parent_acl = parent(path).and_then(|above| self.now(above)).map_or(acl.clone(), |v| v.acl.clone());
         self.notices.push_back(WatchTrigger { zxid: self.zxid, kind, path: path.clone(), acl, parent_acl });
+        let kind = match kind {
+            WatchTriggerKind::Created => FeedChangeKind::Created,
+            WatchTriggerKind::Deleted => FeedChangeKind::Deleted,
+            WatchTriggerKind::Changed => FeedChangeKind::DataChanged,
+        };
+        self.record_change(kind, path, None);
     }
 
     fn remove(&mut self, path: &Rc<str>) {
@@ -366,6 +379,7 @@ impl Model {
             }
         }
         while self.notices.pop_back_if(|notice| notice.zxid == zxid).is_some() {}
+        while self.changes.pop_if(|change| change.zxid == zxid).is_some() {}
     }
 
     /// Returns the number of the first watch trigger after `zxid`, for [`Model::notice_at`].

@@ -76,6 +76,7 @@ impl Model {
 
     /// Replaces the tree with the fixed one and ends all sessions. No watches fire.
     pub(super) fn replace(&mut self) {
+        self.restores.push(self.zxid);
         let servers = self.now(CONFIG).expect("a system node always exists").clone();
         let there: Vec<Rc<str>> = self
             .nodes

@@ -10,6 +10,7 @@ use crate::server_list::MOVED_PORT;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::opcode as extension;
+use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::jute::{write_buffer, write_i32, write_string};
 use falconer_wire::record::Stat;
 use falconer_wire::request::opcode;
@@ -294,9 +295,10 @@ impl Model {
                 let acl = self.shared(access::stored(acl, asker.ids)?);
                 let mut node = self.existing(asker, path, access::ADMIN)?;
                 node.stat.aversion = next(node.stat.aversion, *version)?;
-                node.acl = acl.clone();
+                let previous_acl = std::mem::replace(&mut node.acl, acl.clone());
                 let (path, stat) = (Rc::<str>::from(path.as_str()), node.stat);
                 self.put(&path, Some(node));
+                self.record_change(FeedChangeKind::AclChanged, &path, Some(previous_acl));
                 Ok(ModelChange::SetAcl { path, acl, stat })
             }
             SimRequest::Check { path, version } => {

@@ -46,7 +46,10 @@ impl World {
                     self.invariants.published_upto(server, pointer.position.zxid);
                     self.interrupt(server);
                 }
-                ProcessEffect::Client { shard, conn, bytes, close } => self.shard_sends(server, incarnation, shard, conn, &bytes, close),
+                ProcessEffect::Client { shard, conn, bytes, close } => {
+                    self.shard_sends(server, incarnation, shard, conn, &bytes, close);
+                    self.consumer_receives((server, incarnation, shard, conn), &bytes, close);
+                }
                 ProcessEffect::SetAside => return self.quarantine(server),
                 ProcessEffect::StartAgain => {
                     falconer_wire::mark!("corrupt log repaired");
