@@ -22,6 +22,7 @@ mod bounds;
 mod ensemble;
 mod epochs;
 mod extension;
+mod feed;
 mod kerberos;
 mod leaderless;
 mod learners;

@@ -1,0 +1,80 @@
+//! The change feed's timers and limits. The simulator checks the content of its messages.
+
+use super::*;
+use crate::shard::bounds::ShardLimits;
+use falconer_wire::feed::{FeedError, FeedMessage, FeedParams, FeedRequest, FeedStart, XID};
+
+fn start(path: &str, start: FeedStart, credit_bytes: u32) -> FeedRequest<'_> {
+    FeedRequest::Start(FeedParams { path, recursive: true, start, credit_bytes, progress_ms: 500 })
+}
+
+/// Returns the result code of the request and the records of the messages after it.
+fn request(server: &mut SoloServer, client: SoloClient, request: FeedRequest<'_>) -> (Code, Vec<Vec<u8>>) {
+    let mut frame = Vec::new();
+    request.encode_frame(1, &mut frame);
+    server.receive(client, &frame);
+    server.settle();
+    let mut frames = server.frames(client).into_iter();
+    let (response, _) = frames.next().expect("the response comes first");
+    (response.err, frames.inspect(|(header, _)| assert_eq!(header.xid, XID)).map(|(_, record)| record).collect())
+}
+
+fn decode(record: &[u8]) -> FeedMessage<'_> {
+    FeedMessage::decode(&mut JuteReader::new(record)).unwrap()
+}
+
+/// Advances time, keeps the sessions alive and returns the feed messages of the first client.
+fn wait(server: &mut SoloServer, clients: [SoloClient; 2], ms: u64) -> Vec<Vec<u8>> {
+    let mut messages = Vec::new();
+    for _ in 0..ms / 250 {
+        clients.into_iter().for_each(|client| server.send(client, -2, &Request::Ping));
+        server.wait(250);
+        messages.extend(server.frames(clients[0]).into_iter().filter(|(header, _)| header.xid == XID).map(|(_, record)| record));
+        server.frames(clients[1]);
+    }
+    messages
+}
+
+#[test]
+fn a_marker_is_sent_only_when_due_and_if_the_position_has_moved() {
+    let mut server = SoloServer::new();
+    let clients @ [consumer, writer] = [server.session(0), server.session(1)];
+    assert_eq!(request(&mut server, consumer, start("/a", FeedStart::Now, 0)).1.len(), 1);
+    let zxid = server.call(writer, &create("/b")).0.zxid;
+    assert!(wait(&mut server, clients, 250).is_empty());
+    let markers = wait(&mut server, clients, 2000);
+    assert_eq!(markers.len(), 1);
+    assert!(matches!(decode(&markers[0]), FeedMessage::Changes { position, groups } if groups.is_empty() && position.zxid == zxid.into()));
+}
+
+#[test]
+fn changes_are_recorded_only_from_the_first_consumer_until_long_after_the_last() {
+    let mut server = SoloServer::new();
+    let clients @ [consumer, writer] = [server.session(0), server.session(1)];
+    assert!(!server.pipeline.feed.is_recording());
+    request(&mut server, consumer, start("/", FeedStart::Now, 0));
+    assert_eq!(request(&mut server, consumer, FeedRequest::Stop), (Code::OK, vec![]));
+    server.call(writer, &create("/a"));
+    assert!(wait(&mut server, clients, 590_000).is_empty() && server.pipeline.feed.is_recording());
+    wait(&mut server, clients, 20_000);
+    assert!(!server.pipeline.feed.is_recording());
+}
+
+#[test]
+fn a_stalled_snapshot_ends() {
+    let mut server = SoloServer::new();
+    let clients @ [consumer, _] = [server.session(0), server.session(1)];
+    assert_eq!(request(&mut server, consumer, start("/", FeedStart::Snapshot, 1)).1.len(), 1);
+    assert!(wait(&mut server, clients, 59_000).is_empty());
+    assert_eq!(decode(&wait(&mut server, clients, 2000)[0]), FeedMessage::Error(FeedError::SnapshotStalled));
+    assert_eq!(server.pipeline.feed.stats().consumers, 0);
+}
+
+#[test]
+fn the_watch_limits_apply() {
+    let bounds = ShardLimits { watches_per_connection_max: 0, ..ShardLimits::default() };
+    let mut server =
+        SoloServer::with(ScenarioSetup { shard_config: ShardConfig { bounds, ..ShardConfig::default() }, ..Default::default() });
+    let consumer = server.session(0);
+    assert_eq!(request(&mut server, consumer, start("/", FeedStart::Now, 0)), (Code::SYSTEM_ERROR, vec![]));
+}
