@@ -5,12 +5,10 @@
 
 use crate::import_source::ImportSource;
 use crate::imported::store;
-use crate::new_data_dir::prepare;
+use crate::new_data_dir::create_with;
 use crate::output::print;
-use crate::private_files::Unfinished;
 use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
-use falconer_core::log::snapshot;
 use falconer_core::zookeeper::{ImportWarning, TreeSummary, ZkHistory, ZkTreeRecords};
 use falconer_runtime::config::{self, Config};
 use falconer_runtime::logging::tell_line;
@@ -72,11 +70,9 @@ impl Import {
             return Err(failed(format!("{}: ZooKeeper has no transactions to import; start the server without importing", best.name)));
         }
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(failed)?;
-        prepare(&disk).map_err(failed)?;
-        let (snapshot, ()) = Unfinished::create(config.data.dir.join(snapshot::file_name(history.last)), |_| Ok(())).map_err(failed)?;
-        let (contents, stored, _) =
-            store(&disk, config.server.id, &ZkTreeRecords { tree: &history.tree, zxid: history.last }).map_err(failed)?;
-        snapshot.finish(|_| stored.seal(&disk)).map_err(failed)?;
+        let records = ZkTreeRecords { tree: &history.tree, zxid: history.last };
+        let write = || store(&disk, config.server.id, &records).map(|(contents, stored, _)| (stored, contents));
+        let contents = create_with(&disk, history.last, write).map_err(failed)?;
         print(summary(&config, &sources, best, &history, &contents), Exit::Clean);
         Ok(())
     }

@@ -2,7 +2,8 @@
 //!
 //! The cluster id is derived from that state, so servers that import the same state form one ensemble without coordinating.
 
-use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, UnsealedDataDir};
+use crate::new_data_dir::{NewDataDirError, local_options};
+use falconer_core::pipeline::new_data_dir::{EPOCH_JUMP, NewDataDir, UnsealedDataDir};
 use falconer_core::tree::TreeState;
 use falconer_core::zookeeper::{TreeSummary, ZkTreeRecords};
 use falconer_runtime::os::files::FileDisk;
@@ -25,6 +26,6 @@ pub fn store(
     let cluster = xxh3_128(&position.chain.to_le_bytes());
     let epoch = records.zxid.epoch() + EPOCH_JUMP - 1;
     let new = NewDataDir { server: u64::from(server), cluster, position, epoch };
-    let (stored, state) = new.store_and_load(disk, |file| records.write(|piece| file.push(piece)).map(drop))?;
+    let (stored, state) = new.store_and_load(disk, local_options()?, |file| records.write(|piece| file.push(piece)).map(drop))?;
     Ok((contents, stored, state))
 }

@@ -1,23 +1,17 @@
 //! `falconer recover --from-this-server`: creates a new ensemble from one server after a majority is permanently lost.
 //!
-//! The new directory gets the server's whole log, committed or not, and a membership of this server alone. The other servers join it like
-//! new ones. It has a new cluster id, so a server that still has its old data is rejected. The old directory is not modified.
+//! Writes the new data directory, and prints the steps that install it. The old directory is not modified.
 
-use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, NewDataDirError, apply, random};
+use crate::new_data_dir::{self, NewDataDirError, random};
 use falconer_core::log::recovery::RecoveredLog;
-use falconer_core::pipeline::{LoadError, load_state};
-use falconer_core::tree::TreeState;
+use falconer_core::pipeline::LoadError;
+use falconer_core::pipeline::survivor::Survivor;
 use falconer_runtime::hash_seed;
 use falconer_runtime::os::files::{FileDisk, FilesError, outside_quarantine};
-use falconer_wire::batch::LogPosition;
 use falconer_wire::members::{IDS, Member, Members};
-use falconer_wire::txn::Op;
 use falconer_wire::zxid::Zxid;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-/// ZooKeeper's conventional peer port.
-const PEER_PORT: u16 = 2888;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
@@ -41,18 +35,14 @@ pub fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<Strin
         return Err(SurvivorError::Empty);
     }
     let (data_dir, log_dir) = (outside_quarantine(old.dirs().0), outside_quarantine(old.dirs().1));
-    let mut state = load_state(old, found, found.tail.zxid, hash_seed(), |_| ())?;
-    let members = state.members().and_then(|text| Members::parse(text).ok());
+    let survivor = Survivor::load(old, found, hash_seed())?;
+    let members = survivor.members();
     let server = if members.is_some() { server_id(found, data_dir)? } else { found.superblock.server as u16 };
-    if let Some(members) = &members {
-        // The server may never have been added to the membership. Any address will do then, since no peer connects to it.
-        set_sole_member(&mut state, members.get(server).cloned().unwrap_or_else(|| Member::new(server, "localhost".into(), PEER_PORT)));
-    }
-    let disk = FileDisk::open(new, new)?;
     let random = || random().map_err(NewDataDirError::Random);
-    let position = LogPosition { zxid: state.applied(), chain: random()? };
-    let epoch = found.superblock.promised_epoch.max(found.tail.zxid.epoch()).saturating_add(EPOCH_JUMP);
-    NewDataDir { server: server.into(), cluster: random()?, position, epoch }.store_state(&disk, &mut state)?;
+    let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
+    let (identity, mut state) = survivor.into_new_ensemble(server, random()?, random()?, time_ms);
+    let disk = FileDisk::open(new, new)?;
+    new_data_dir::create(&disk, &identity, &mut state)?;
     if server > 0 {
         // A zoo.cfg does not contain the server id, so write `myid` as ZooKeeper expects.
         std::fs::write(new.join("myid"), format!("{server}\n"))
@@ -70,15 +60,6 @@ fn server_id(found: &RecoveredLog, dir: &Path) -> Result<u16, SurvivorError> {
     let stored = u16::try_from(found.superblock.server).ok().filter(|id| IDS.contains(id));
     let from_file = || std::fs::read_to_string(&file).ok()?.trim().parse::<u16>().ok().filter(|id| IDS.contains(id));
     stored.or_else(from_file).ok_or(SurvivorError::NoServerId(file))
-}
-
-/// Replaces the membership with `own` as the only voter.
-fn set_sole_member(state: &mut TreeState, own: Member) {
-    let zxid = state.applied().next();
-    let own = Member { observer: false, weight: 1, group: 0, ..own };
-    let list = Members::new(vec![own], zxid.0).expect("one voter is enough").to_string();
-    let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-    apply(state, time_ms, Op::Members { text: &list });
 }
 
 /// Reports what `new` contains. `acknowledged` is the highest zxid known to have been acknowledged, if it is beyond the log.
@@ -145,6 +126,7 @@ fn next_steps(install: &[String], others: &[&Member]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use falconer_wire::batch::LogPosition;
 
     #[test]
     fn known_losses_are_reported() {

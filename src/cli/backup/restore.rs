@@ -7,12 +7,12 @@ use super::replay::BackupReplay;
 use super::subtree::{self, LiveRestoreOptions};
 use crate::connection::ConnectOptions;
 use crate::error::CliError;
-use crate::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
 use crate::output::{CommandOutput, OutputFormat};
 use crate::status::describe_ensemble;
 use crate::typed_flags::TypedFlags;
-use crate::{Serve, ServeFlags, path};
+use crate::{Serve, ServeFlags, new_data_dir, path};
 use clap::Args;
+use falconer_core::pipeline::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
 use falconer_core::tree::TreeState;
 use falconer_core::tree::path::{CONFIG, hash};
 use falconer_runtime::config;
@@ -101,7 +101,7 @@ impl Restore {
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(|error| CliError::Failed(error.to_string()))?;
         let (zxid, mut state) = (past.state.applied(), past.state);
         let new_dir = new_identity(&mut state, u64::from(config.server.id));
-        new_dir.store_state(&disk, &mut state).map_err(|error| CliError::Failed(error.to_string()))?;
+        new_data_dir::create(&disk, &new_dir, &mut state).map_err(|error| CliError::Failed(error.to_string()))?;
         let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
         let (dir, nodes, sessions, id) = (config.data.dir.display(), state.node_count(), state.session_count(), config.server.id);
         out.result(

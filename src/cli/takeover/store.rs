@@ -5,10 +5,11 @@
 
 use super::link::ZkLeaderLink;
 use crate::imported;
-use crate::new_data_dir::{UnsealedDataDir, prepare, random};
+use crate::new_data_dir::{prepare, random};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::initial::{InitialLog, discard_unfinished};
 use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
+use falconer_core::pipeline::new_data_dir::UnsealedDataDir;
 use falconer_core::pipeline::replay;
 use falconer_core::tree::TreeState;
 use falconer_core::zookeeper::{ZkFollower, ZkTreeRecords};
