@@ -1,6 +1,8 @@
 //! Checks the replication invariants listed in docs/internals/replication.md. It tracks the committed history, all proposals, each server's
 //! durable log, leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
 
+mod recovery;
+
 use crate::lies::ProtocolFacts;
 use falconer_core::zab::message::{EpochKind, PeerMessage};
 use falconer_core::zab::quorum::Ensemble;

@@ -66,6 +66,10 @@ pub enum SimFault {
     EditList { server: u16, list: SimServerList, down_ms: u64 },
     /// All machines lose power. One that has every committed write keeps its disk, and the others get their saved copies.
     RestoreVolumes { down_ms: u64 },
+    /// All machines lose power, and a new ensemble is made from the data of `server`. The others lose their disks, except `old_server`.
+    Recover { server: u16, old_server: Option<u16>, down_ms: u64 },
+    /// Restarts the server that kept its disk in `Recover` without its data.
+    QuarantineOldData,
     /// The next forwarded request kills every leader that it is sent to.
     Poison,
     /// Saves a copy of the disk.

@@ -24,9 +24,10 @@ pub enum Scenario {
     UnwitnessedRollback,
     VolumeSnapshots,
     PoisonedRequest,
+    LostMajority,
 }
 
-pub const STORIES: [Scenario; 15] = [
+pub const STORIES: [Scenario; 16] = [
     Scenario::PingPong,
     Scenario::ReplacedDisk,
     Scenario::DiskByDisk,
@@ -42,6 +43,7 @@ pub const STORIES: [Scenario; 15] = [
     Scenario::UnwitnessedRollback,
     Scenario::VolumeSnapshots,
     Scenario::PoisonedRequest,
+    Scenario::LostMajority,
 ];
 
 impl Scenario {
@@ -56,7 +58,7 @@ impl Scenario {
         let mut operator = SimRng::new(seed ^ 0x09e7);
         let procedures = [EditedList, EditedList, EditedList, EditedList, UnwitnessedRollback, VolumeSnapshots, PoisonedRequest];
         let slow = SimRng::new(seed ^ 0x5107).chance(4).then_some(LastingSlowness);
-        operator.chance(12).then(|| *operator.pick(&procedures)).or(slow).or(scenario)
+        operator.chance(12).then(|| *operator.pick(&procedures)).or(slow).or(scenario).or(operator.chance(6).then_some(LostMajority))
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
@@ -83,6 +85,7 @@ impl Scenario {
             Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, dice),
             Scenario::VolumeSnapshots => volume_snapshots(plan, dice),
             Scenario::PoisonedRequest => poisoned_request(plan, dice),
+            Scenario::LostMajority => lost_majority(plan, dice),
         }
     }
 }
@@ -396,6 +399,32 @@ fn poisoned_request(plan: &mut SimPlan, dice: &mut SimRng) {
     plain_ensemble(plan, 5);
     (plan.election_timeout_ms, plan.duration_ms) = (300, 2500);
     plan.strikes(800 + dice.below(500) as u64, SimFault::Poison);
+}
+
+/// A majority is lost for good, and the ensemble is recovered from one server, which has often missed writes and an election. Another
+/// server may return with its old data. Servers and links fail while the ensemble grows again.
+fn lost_majority(plan: &mut SimPlan, dice: &mut SimRng) {
+    plain_ensemble(plan, *dice.pick(&[3, 3, 5]));
+    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+    // Consumers and recipes cannot keep their guarantees when acknowledged writes are lost.
+    plan.consumers = 0;
+    if plan.focus == WorkloadFocus::Recipes {
+        plan.focus = WorkloadFocus::Everything;
+    }
+    let (survivor, away_ms, lost_ms) = (voter(plan, dice), 400 + dice.below(200) as u64, 1100 + dice.below(200) as u64);
+    if dice.chance(60) {
+        plan.strikes(away_ms, SimFault::Isolate { server: survivor, for_ms: lost_ms - away_ms });
+        plan.strikes(away_ms + 100, SimFault::Kill { server: 0, down_ms: 1 });
+    }
+    let old_server = dice.chance(50).then(|| another(plan, dice, &[survivor]));
+    plan.strikes(lost_ms, SimFault::Recover { server: survivor, old_server, down_ms: 1 });
+    plan.strikes(lost_ms + 300 + dice.below(700) as u64, SimFault::QuarantineOldData);
+    for _ in 0..dice.below(5) {
+        let (server, for_ms) = (dice.below(usize::from(plan.voters) + 1) as u16, 1 + dice.below(300) as u64);
+        let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }];
+        plan.strikes(lost_ms + 2 + dice.below(400) as u64, *dice.pick(&faults));
+    }
+    plan.duration_ms = lost_ms + 1500;
 }
 
 #[cfg(test)]

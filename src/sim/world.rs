@@ -37,6 +37,7 @@ mod consumers;
 mod effects;
 mod faults;
 mod operator;
+mod recover;
 mod slowness;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -197,6 +198,7 @@ pub struct World {
     liars: BTreeSet<u16>,
     slow_progress: slowness::SlowProgress,
     poison: operator::Poison,
+    old_server: Option<recover::OldServer>,
     report: SimReport,
 }
 
@@ -235,6 +237,7 @@ impl World {
             liars: BTreeSet::new(),
             slow_progress: Default::default(),
             poison: operator::Poison::None,
+            old_server: None,
             report: SimReport::default(),
             plan,
         };
@@ -333,7 +336,7 @@ impl World {
                     assert!(self.plan.story != Some(Scenario::VolumeSnapshots), "L6: the servers quarantine a quorum of their disks");
                     return self.stay_stopped();
                 }
-                if self.complete_edit() && self.is_settled() {
+                if self.complete_edit() && self.is_recovery_complete() && self.is_settled() {
                     return self.stay_quiet();
                 }
             }
@@ -654,6 +657,7 @@ impl World {
             && self.reads(a) >= self.uses(b)
             && self.reads(b) >= self.uses(a)
             && (self.can_dial(a, b) || self.can_dial(b, a))
+            && self.passes_handshake(a, b)
         {
             let generation = self.net.connect(a, b);
             let delay_us = self.dice.below(2000) as u64;

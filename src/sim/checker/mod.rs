@@ -18,6 +18,7 @@
 pub(crate) mod feed;
 mod local;
 mod order;
+mod recovery;
 mod replies;
 mod sequences;
 mod sessions;

@@ -7,6 +7,7 @@ pub mod access;
 pub(crate) mod feed;
 pub mod old_tree;
 mod read;
+mod recovery;
 mod write;
 
 pub use write::{ModelChange, ModelOutcome};

@@ -440,7 +440,7 @@ impl World {
         self.put_in_empty_disk(server, false);
     }
 
-    fn put_in_empty_disk(&mut self, server: u16, after_damage: bool) {
+    pub(super) fn put_in_empty_disk(&mut self, server: u16, after_damage: bool) {
         let seed = self.dice.roll();
         let machine = self.machine(server);
         (machine.disk, machine.damaged) = (Rc::new(SimDisk::new(seed)), false);
@@ -506,12 +506,13 @@ impl World {
         };
         machine.run = found.run();
         machine.next_incarnation += 1;
-        if found.hole.is_none() {
+        let is_current = !self.has_old_data(server);
+        if found.hole.is_none() && is_current {
             let snapshot = found.snapshot.map(|s| s.position);
             self.invariants.restarted(server, found.promise().epoch, found.positions(), snapshot, found.committed);
         }
         self.invariants.has_disk(server, found.superblock.incarnation);
-        for shard in &process.shards {
+        for shard in process.shards.iter().filter(|_| is_current) {
             agree(&mut self.digests, shard.replica.state());
         }
         for shard in 0..process.shards.len() {
@@ -527,6 +528,7 @@ impl World {
         self.net.speed_up();
         self.net.calm = true;
         self.finish_edits();
+        self.quarantine_old_data();
         for server in 1..=self.plan.servers() {
             let now_us = self.now_us;
             let machine = self.machine(server);

@@ -39,6 +39,8 @@ impl World {
                 }
                 Some("volume snapshots")
             }
+            SimFault::Recover { server, old_server, down_ms } => self.recover(server, old_server, down_ms * 1000),
+            SimFault::QuarantineOldData => self.quarantine_old_data(),
             SimFault::Poison => {
                 self.poison = Poison::Armed;
                 Some("poison")
