@@ -34,7 +34,7 @@ impl ConfigDir {
     /// Loads a file with `-D` flags. Messages are returned without the directory.
     fn load(&self, name: &str, flags: &[&str], strict: bool) -> Result<LoadedConfig, String> {
         let sources = ConfigSources { file: Some(self.0.path().join(name)), ..ConfigSources::default() };
-        let options = LoadOptions { properties: flags.iter().map(|flag| self.expand(flag).into()).collect(), strict };
+        let options = LoadOptions { properties: flags.iter().map(|flag| self.expand(flag).into()).collect(), strict, has_peers: false };
         let shorten = |text: &str| text.replace(&self.expand("DIR/"), "");
         let loaded = load_with(&sources, &options).map_err(|error| shorten(&error.to_string()))?;
         Ok(LoadedConfig { warnings: loaded.warnings.iter().map(|warning| shorten(warning)).collect(), ..loaded })
@@ -256,7 +256,7 @@ fn no_output_contains_a_secret() {
     let loaded = dir.zoo(&base, &[&flag]).unwrap();
     let config = &loaded.config;
     assert_eq!((config.sasl.users.0.len(), config.to_toml().matches(" is set\n").count()), (3, 6));
-    let options = LoadOptions { properties: vec![flag.clone().into()], strict: false };
+    let options = LoadOptions { properties: vec![flag.clone().into()], ..LoadOptions::default() };
     let mut outputs = vec![format!("{loaded:#?} {options:?} {:?} {}", config.admin_settings(), config.to_toml())];
     let mut errors = vec![dir.zoo(&format!("{base}peerSecretFile=DIR/short"), &[&flag])];
     for setting in secrets {

@@ -1,8 +1,10 @@
 //! Arguments of `falconer serve` and their mapping to settings.
 
 use clap::Args;
+use falconer_core::log::superblock::Superblock;
 use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, LoadOptions, LoadedConfig, Password, SettingFlag};
-use std::path::PathBuf;
+use falconer_runtime::os::files::ReadOnlyDisk;
+use std::path::{Path, PathBuf};
 
 /// Arguments of `falconer serve`.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
@@ -49,9 +51,15 @@ pub struct ServeFlags {
 }
 
 impl Serve {
-    /// Loads and validates the configuration.
+    /// Loads and validates the configuration that the server starts with. A server whose list has been shortened to itself starts as a
+    /// member while its data still names peers.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
-        config::load_with(&self.sources(), &LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict })
+        let options = LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict, has_peers: false };
+        let loaded = config::load_with(&self.sources(), &options)?;
+        if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) {
+            return config::load_with(&self.sources(), &LoadOptions { has_peers: true, ..options });
+        }
+        Ok(loaded)
     }
 
     /// Returns the configuration sources: profile, file and flags.
@@ -85,6 +93,11 @@ impl Serve {
         }
         command
     }
+}
+
+/// Returns false for an unreadable superblock, which recovery reports.
+fn has_seen_peers(data_dir: &Path) -> bool {
+    matches!(Superblock::read(&ReadOnlyDisk::new(data_dir, data_dir)), Ok(Some((superblock, _))) if superblock.has_seen_peers())
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub(super) struct ConfigBuilder {
     requests: BTreeMap<Protection, String>,
     /// See [`LoadOptions::strict`](super::LoadOptions::strict).
     pub(super) strict: bool,
+    /// See [`LoadOptions::has_peers`](super::LoadOptions::has_peers).
+    pub(super) has_peers: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -36,6 +38,7 @@ impl ConfigBuilder {
             membership_path: None,
             requests: BTreeMap::new(),
             strict: false,
+            has_peers: false,
             warnings: Vec::new(),
         }
     }

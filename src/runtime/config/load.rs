@@ -46,13 +46,15 @@ pub struct LoadedConfig {
     pub warnings: Vec<String>,
 }
 
-/// Command-line options for ZooKeeper's keys.
+/// Inputs of [`load_with`] other than the sources.
 #[derive(Clone, Debug, Default)]
 pub struct LoadOptions {
     /// The `key=value` of each `-D` flag.
     pub properties: Vec<Password>,
     /// Whether unknown keys and invalid values are errors even where ZooKeeper tolerates them.
     pub strict: bool,
+    /// The server's data says that it has peers, so a list with only this server does not make it standalone.
+    pub has_peers: bool,
 }
 
 /// Reads all sources and the system properties in the environment, and validates the result.
@@ -68,7 +70,7 @@ pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<Loade
     };
     let zoo_cfg = file.as_ref().filter(|(path, text)| !is_toml(path, text));
     let mut builder = ConfigBuilder::new(if zoo_cfg.is_some() { Config::zookeeper() } else { Config::falconer() });
-    builder.strict = options.strict;
+    (builder.strict, builder.has_peers) = (options.strict, options.has_peers);
     if let Some(profile) = &sources.profile {
         apply_profile(profile, &mut builder)?;
         builder.explicit_keys.clear();

@@ -8,9 +8,7 @@ use super::jaas::ServerLogins;
 use super::secret::PeerSecretConfig;
 use super::text_file::read;
 use super::{ClientListenerConfig, Config, LoadedConfig, Pinning, protections};
-use crate::os::files::ReadOnlyDisk;
 use falconer_auth::tls::ClientAuth;
-use falconer_core::log::superblock::Superblock;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -200,12 +198,10 @@ impl ConfigBuilder {
 
     /// Whether the only listed server still has peers. It then stays a member until they have agreed to the shorter list.
     fn is_leaving_an_ensemble(&self) -> bool {
-        let Config { data, replication, links, .. } = &self.config;
+        let Config { replication, links, .. } = &self.config;
         let can_have_peers =
             replication.peer_secret_file.is_some() || links.tls.certificate.is_some() || ensemble::is_on_loopback(&self.listed[0].server);
-        // Startup reports why a superblock is unreadable.
-        let superblock = || Superblock::read(&ReadOnlyDisk::new(&data.dir, &data.dir)).ok().flatten();
-        can_have_peers && superblock().is_some_and(|(superblock, _)| superblock.has_seen_peers())
+        self.has_peers && can_have_peers
     }
 
     /// Configures a standalone server that is listed as the only member. The entry supplies the ID unless a setting overrides it.
