@@ -11,11 +11,13 @@ use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_core::log::{disk::Disk, segment};
 use falconer_core::pipeline::load_state;
 use falconer_core::tree::TreeView;
+use falconer_core::zab::quorum::Ensemble;
 use falconer_core::zookeeper::{TreeSummary, VERSION_DIR, snapshot_name, write_snapshot};
 use falconer_runtime::config::{self, Config};
 use falconer_runtime::hash_seed;
 use falconer_runtime::logging::tell_line;
 use falconer_runtime::os::files::FileDisk;
+use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use std::fs::{self, File};
 use std::io;
@@ -89,6 +91,7 @@ impl Export {
         let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is at least one source");
         self.to.iter().try_for_each(|dir| ensure_no_data(dir))?;
         let state = load_state(&best.disk, &best.found, best.found.tail.zxid, hash_seed(), |_| ()).map_err(|error| error.to_string())?;
+        warn_about_minority(&sources, &state);
         let (mut contents, mut staged) = (TreeSummary::default(), Vec::new());
         let in_dir = |dir: &Path, error: io::Error| format!("{}: {error}", dir.display());
         // No directory gets its snapshot until all are written.
@@ -119,6 +122,19 @@ impl Export {
             }
             _ => Ok(format!("{},{}", data.dir.display(), data.log_dir.display())),
         }
+    }
+}
+
+/// Warns if the voters that were not read could have acknowledged writes by themselves.
+fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
+    let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
+    let is_read = |server: u16| sources.iter().any(|source| source.found.superblock.server == u64::from(server));
+    let ensemble = Ensemble::from(&members);
+    let unread: Vec<u16> = ensemble.voters().filter(|server| !is_read(*server)).collect();
+    // A server that began standalone without an id has id 0 in its superblock, and is one of those that seem unread.
+    if ensemble.is_quorum(|server| unread.iter().skip(usize::from(is_read(0))).any(|unread| *unread == server)) {
+        let unread = unread.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+        tell_line!("warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}");
     }
 }
 

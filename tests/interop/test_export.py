@@ -42,3 +42,17 @@ def test_exported_and_imported_files_are_private(stopped, tmp_path):
     assert falconer("import", "--from", tmp_path, "--data-dir", tmp_path / "imported", "--accept-doubts").returncode == 0
     modes = {path: stat.S_IMODE(path.stat().st_mode) for path in tmp_path.rglob("*")}
     assert len(modes) > 4 and modes == {path: 0o700 if path.is_dir() else 0o600 for path in modes}
+
+
+def test_an_export_from_a_minority_warns(tmp_path):
+    ensemble = servers.Ensemble(3, servers.QUICK)
+    try:
+        wire.open_session(ensemble.start().servers[0].port).create("/node")
+        for server in ensemble.servers:
+            server.kill()
+        for count in (1, 2):
+            (tmp_path / str(count)).mkdir()
+            done = falconer("export", "--from", *(server.data_dir for server in ensemble.servers[:count]), "--to", tmp_path / str(count))
+            assert done.returncode == 0 and ("these voters was not read: 2, 3" in done.stderr) == (count == 1), done.stderr
+    finally:
+        ensemble.remove()
