@@ -1,0 +1,88 @@
+"""A request that was in flight when its leader crashed is resent once, so a request that crashes leaders leaves a majority running."""
+
+import socket
+import threading
+from contextlib import contextmanager, suppress
+
+import pytest
+import servers
+import timing
+import wire
+from kazoo.exceptions import ConnectionLoss
+from sessions import end, kazoo_client
+
+pytestmark = pytest.mark.falconer_only("intercepts Falconer's peer protocol")
+
+POISON = b"this request crashes the leader"
+# The offset of the sender's id in the first message of the peer handshake.
+SERVER_ID_OFFSET = 10
+
+
+@contextmanager
+def poisoned_ensemble(crashes_max):
+    """Yields five servers and a list of those that were killed. The others reach server 1 through a proxy. In place of delivering a
+    request with `POISON` from server 1, the proxy kills its recipient, at most `crashes_max` times."""
+    ensemble, killed = servers.Ensemble(5, servers.QUICK), []
+    first, *others = ensemble.servers
+    peer_port = int(first.settings["server.1"].split(":")[1])
+
+    def copy(source, target, recipient=None):
+        with suppress(OSError):
+            while data := source.recv(65536):
+                if recipient and POISON in data and len(killed) < crashes_max:
+                    killed.append(recipient)
+                    recipient.kill()
+                    break
+                target.sendall(data)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+    def relay(dialler):
+        with suppress(OSError), dialler, wire.connect(peer_port) as listener:
+            listener.settimeout(None)
+            hello = dialler.recv(SERVER_ID_OFFSET + 1, socket.MSG_PEEK | socket.MSG_WAITALL)
+            threading.Thread(target=copy, args=(dialler, listener), daemon=True).start()
+            copy(listener, dialler, ensemble.servers[hello[SERVER_ID_OFFSET] - 1])
+
+    def accept(proxy):
+        with suppress(OSError):
+            while True:
+                threading.Thread(target=relay, args=[proxy.accept()[0]], daemon=True).start()
+
+    try:
+        with socket.create_server(("127.0.0.1", servers.free_port())) as proxy:
+            threading.Thread(target=accept, args=[proxy], daemon=True).start()
+            for server in others:
+                server.settings["server.1"] = first.settings["server.1"].replace(f":{peer_port}:", f":{proxy.getsockname()[1]}:")
+            ensemble.start()
+            while ensemble.leader() is first:
+                first.terminate()
+                ensemble.leader()
+                ensemble.wait_until_serving(first.spawn())
+            yield ensemble, killed
+    finally:
+        ensemble.remove()
+
+
+def test_a_request_survives_one_leader_crash():
+    with poisoned_ensemble(crashes_max=1) as (ensemble, killed):
+        client = kazoo_client(ensemble.servers[0])
+        assert client.create("/poison", POISON) == "/poison"
+        assert (len(killed), client.states) == (1, ["CONNECTED"])
+        end(client)
+
+
+def test_a_request_fails_after_two_leader_crashes():
+    with poisoned_ensemble(crashes_max=5) as (ensemble, killed):
+        first = ensemble.servers[0]
+        client = kazoo_client(first)
+        session, result = client.client_id, client.create_async("/poison", POISON)
+        assert result.wait(30)
+        # Server 1 campaigns last. If it wins nevertheless, it executes the request itself.
+        is_executed_locally = result.successful() and ensemble.leader() is first
+        timing.check(not is_executed_locally, "server 1 won an election")
+        if not is_executed_locally:
+            assert isinstance(result.exception, ConnectionLoss) and "failing it instead of resending it" in first.log()
+            client.retry(client.ensure_path, "/afterwards")
+            assert (len(killed), client.exists("/poison"), client.client_id) == (2, None, session)
+        end(client)
