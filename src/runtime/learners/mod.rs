@@ -300,3 +300,19 @@ impl ZkLearnerDriver {
         core.sleep.awake();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_and_allowed_addresses_are_admitted() {
+        let bind = || TcpListenSocket::bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let allowed = vec![IpAddr::from([192, 0, 2, 1])];
+        let listeners =
+            ZkLearnerListeners { quorum: bind(), election: bind(), allowed, log_throttle: Mutex::default(), shut: false.into() };
+        let admits = |address: &str| listeners.admit(address.parse().unwrap());
+        assert!(["127.0.0.1", "::1", "192.0.2.1", "::ffff:192.0.2.1"].into_iter().all(admits));
+        assert!(!["192.0.2.2", "::ffff:192.0.2.2", "2001:db8::1"].into_iter().any(admits));
+    }
+}
