@@ -12,6 +12,8 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("SyncsByZxidAlone", "synchronises by zxid alone and misses diverged logs"),
     ("KeepsDivergedTail", "does not truncate batches that the leader lacks"),
     ("GoesOnAfterFailedWrite", "continues after a failed write"),
+    ("ShortageIsFatal", "exits when a write lacks descriptors, memory or disk space"),
+    ("SkipsRefusedWrite", "treats a log write that ran out of space as complete"),
     ("ObserversGetUncommitted", "observers receive uncommitted batches"),
     ("CutsWhoIsAhead", "a relay truncates batches that it does not have yet"),
     ("AnswersAreOvertaken", "an observer publishes a commit ahead of the responses that precede it"),

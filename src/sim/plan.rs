@@ -50,6 +50,8 @@ pub enum SimFault {
     BadStart { server: u16, down_ms: u64, read: u64 },
     /// The disk is full.
     DiskFull { server: u16, for_ms: u64 },
+    /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The process must not exit.
+    Shortage { server: u16, for_ms: u64 },
     /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
     /// Bits flip in the newest snapshot.
@@ -243,6 +245,7 @@ impl SimPlan {
         plan.local_sessions &= plan.voters > 1;
         // A server whose log is under repair reports no position, so the others might wait for it forever.
         plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10) && !plan.faults.iter().any(|(_, fault)| fault.damages());
+        plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
         plan
     }
 
@@ -276,6 +279,17 @@ impl SimPlan {
                 && dice.chance(30)
             {
                 *fault = SimFault::Stop { server, down_ms };
+            }
+        }
+    }
+
+    /// Turns some full disks into shortages, under which overwrites fail too.
+    fn roll_shortages(&mut self, dice: &mut SimRng) {
+        for (_, fault) in &mut self.faults {
+            if let SimFault::DiskFull { server, for_ms } = *fault
+                && dice.chance(40)
+            {
+                *fault = SimFault::Shortage { server, for_ms };
             }
         }
     }

@@ -219,6 +219,12 @@ impl PipelineInputs for SimPipelineInputs<'_> {
 }
 
 impl SimProcess {
+    /// Ends the process, which only a disk failure may cause.
+    pub(crate) fn die(&mut self, failure: &falconer_core::log::DiskFailure) {
+        assert!(failure.errno == falconer_core::log::disk::Errno::EIO, "the server exits although its disk has not failed: {failure}");
+        self.outs.push(ProcessEffect::Died);
+    }
+
     /// Starts from the recovered state, loading the tree up to the known commit zxid.
     pub fn start(
         settings: &ProcessSettings,
@@ -461,7 +467,7 @@ impl SimProcess {
                 PipelineEffect::TellAll(order) => self.shards.iter_mut().for_each(|shard| shard.orders.push_back(order.clone())),
                 PipelineEffect::SetAside => self.outs.push(ProcessEffect::SetAside),
                 PipelineEffect::StartAgain => self.outs.push(ProcessEffect::StartAgain),
-                PipelineEffect::Fatal(_) => self.outs.push(ProcessEffect::Died),
+                PipelineEffect::Fatal(failure) => self.die(&failure),
             }
         }
         // The log may record a batch as committed before it is applied.

@@ -38,6 +38,7 @@ mod effects;
 mod faults;
 mod operator;
 mod recover;
+mod shortage;
 mod slowness;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
@@ -716,7 +717,7 @@ impl World {
 
 /// Derives the checker's settings from a plan.
 fn checker_settings(plan: &SimPlan) -> CheckerSettings {
-    let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. }));
+    let refusals = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
     let SimPlan { linearizable_reads, local_sessions, reconfigures, .. } = *plan;
     let (drift_ppm, in_ensemble) = (u64::from(plan.drift_ppm), plan.servers() > 1);
     CheckerSettings { refusals, drift_ppm, linearizable_reads, local_sessions, in_ensemble, reconfigures, ..CheckerSettings::default() }

@@ -15,10 +15,37 @@ impl Errno {
     pub const ENOSPC: Errno = Errno(28);
     pub const EDQUOT: Errno = Errno(122);
 
-    /// Returns whether the disk is full or over quota, the only errors treated as transient.
+    /// Returns whether a file cannot grow: the disk is full, or a quota or the file size limit is reached.
     pub fn is_full(self) -> bool {
-        self == Errno::ENOSPC || self == Errno::EDQUOT
+        matches!(self.0, libc::ENOSPC | libc::EDQUOT | libc::EFBIG)
     }
+
+    /// Returns what the error says about the disk. An unknown error is a failure.
+    pub fn class(self) -> ErrorClass {
+        match self.0 {
+            // io_uring cancels an operation for which it cannot start a worker thread.
+            libc::EINTR | libc::EAGAIN | libc::ECANCELED => ErrorClass::Transient,
+            libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS => ErrorClass::Exhausted,
+            _ if self.is_full() => ErrorClass::Exhausted,
+            _ => ErrorClass::Failed,
+        }
+    }
+
+    /// Returns whether the error is fatal. After any other, the operation may be repeated from its first write.
+    pub fn is_failure(self) -> bool {
+        self.class() == ErrorClass::Failed || falconer_wire::mutant!(ShortageIsFatal)
+    }
+}
+
+/// The three kinds of I/O error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ErrorClass {
+    /// The operation was interrupted or could not start.
+    Transient,
+    /// Descriptors, memory or disk space ran out. The operation can succeed once some are free.
+    Exhausted,
+    /// The disk can no longer be trusted.
+    Failed,
 }
 
 impl fmt::Display for Errno {
@@ -47,7 +74,7 @@ pub trait Disk {
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
     /// Writes all of `buf` or fails. The data is not durable until [`Disk::sync`].
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno>;
-    /// Makes the file's data and length durable. Never retry after an error.
+    /// Makes the file's data and length durable. After an error, the data must be written again: a second sync would report success.
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
     /// Drops cached data, so that the next read comes from stable storage. Call after [`Disk::sync`].
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno>;

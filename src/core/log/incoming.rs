@@ -58,7 +58,7 @@ impl<D: Disk> IncomingSnapshot<D> {
         match checked {
             Ok(()) => Ok(self.pointer),
             // A disk failure ends the process, so do not try to remove the file.
-            Err(SnapshotFileError::Io(errno)) if !errno.is_full() => Err(SnapshotFileError::Io(errno)),
+            Err(SnapshotFileError::Io(errno)) if errno.is_failure() => Err(SnapshotFileError::Io(errno)),
             Err(bad) => {
                 self.abandon()?;
                 Err(bad)

@@ -10,8 +10,8 @@
 //! truncate ── nothing is written: the next append starts a segment at the truncation point
 //! install ──> Background(WriteSuperblock): records the new snapshot, invalidates the log ──> Installed
 //! ```
-//! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A failed write is never
-//! retried: it ends the process. The journal reads no clock and does no I/O.
+//! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A disk failure ends the
+//! process. After any other error the whole write is repeated until it succeeds. The journal reads no clock and does no I/O.
 
 use super::LogJob;
 use super::disk::Errno;
@@ -19,7 +19,7 @@ use super::feed::LogReaderMap;
 use super::recovery::RecoveredLog;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::snapshot::SnapshotPointer;
-use super::space::{LogConfig, LogSpace};
+use super::space::{LogConfig, LogSpace, REPEAT_MS};
 use super::superblock::{AckWatermark, EpochPromise, Superblock};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, LogPosition};
@@ -114,6 +114,9 @@ struct LogWriteInFlight {
     offset: u64,
     /// True if the log was truncated or replaced after the write was issued, so the write is no longer part of it.
     void: bool,
+    frame: LogWriteBuffer,
+    /// When to repeat the write, which was refused for lack of a resource.
+    repeat_at_ms: Option<u64>,
 }
 
 /// The state machine that appends to the log and manages its segments, snapshots and superblock.
@@ -130,6 +133,10 @@ pub struct Journal {
     unmarked_since_ms: Option<u64>,
     now_ms: u64,
     failed: bool,
+    /// The last attempt to write was refused.
+    is_refused: bool,
+    /// See [`Journal::set_reserve_in_use`].
+    is_reserve_in_use: bool,
 }
 
 impl Journal {
@@ -146,6 +153,8 @@ impl Journal {
             unmarked_since_ms: (!recovered.marked).then_some(0),
             now_ms: 0,
             failed: false,
+            is_refused: false,
+            is_reserve_in_use: false,
         }
     }
 
@@ -208,13 +217,19 @@ impl Journal {
 
     /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
     pub fn space_low(&self) -> bool {
-        self.space.low()
+        self.space.low() || self.is_reserve_in_use
+    }
+
+    /// Reports whether the host has had to release the disk space that it reserves for the log, which counts as low space.
+    pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
+        self.is_reserve_in_use = is_in_use;
     }
 
     /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
     pub fn deadline_ms(&self) -> Option<u64> {
         let mark = self.unmarked_since_ms.filter(|_| self.in_flight.is_none()).map(|since| since + self.config.mark_idle_ms);
-        [mark, self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
+        let repeat = self.in_flight.as_ref().and_then(|flight| flight.repeat_at_ms);
+        [mark, repeat, self.space.repeat_at_ms(), self.space.retry_at_ms(self.now_ms)].into_iter().flatten().min()
     }
 
     /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server with a slow disk catch up. `next` receives
@@ -275,20 +290,25 @@ impl Journal {
             self.end += frame.bytes().len() as u64;
             assert!(self.end <= self.space.segment_bytes());
         }
-        self.in_flight = Some(LogWriteInFlight { op, kind, slot: segment.slot, offset, void: false });
+        self.in_flight =
+            Some(LogWriteInFlight { op, kind, slot: segment.slot, offset, void: false, frame: frame.clone(), repeat_at_ms: None });
         out.push(JournalEffect::Write { op, slot: segment.slot, offset, frame });
     }
 
     /// Handles the completion of write `op`. This is the only event that makes batches durable.
     pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
-        let LogWriteInFlight { op: expected, kind, slot, offset, void } = self.in_flight.take().expect("a write is in flight");
-        assert_eq!(op, expected);
-        if let Err(errno) = result
-            && !falconer_wire::mutant!(GoesOnAfterFailedWrite)
-        {
-            return self.fail(DiskFailure { file: file_name(slot), offset, errno }, out);
+        let flight = self.in_flight.take().expect("a write is in flight");
+        assert_eq!(op, flight.op);
+        match result {
+            Err(errno) if errno.is_failure() && !falconer_wire::mutant!(GoesOnAfterFailedWrite) => {
+                return self.fail(DiskFailure { file: file_name(flight.slot), offset: flight.offset, errno }, out);
+            }
+            Err(errno) if !errno.is_failure() && !falconer_wire::mutant!(SkipsRefusedWrite) => return self.repeat_later(flight, errno),
+            _ if std::mem::take(&mut self.is_refused) => tracing::info!("the log can be written again"),
+            _ => {}
         }
+        let LogWriteInFlight { kind, void, .. } = flight;
         match kind {
             _ if void => self.space.pump(self.durable.zxid, now_ms, out),
             LogWriteKind::Header(frame) => {
@@ -304,6 +324,14 @@ impl Journal {
                 self.space.pump(self.durable.zxid, now_ms, out);
             }
         }
+    }
+
+    /// Keeps a refused write in flight, so that it looks like a slow one.
+    fn repeat_later(&mut self, flight: LogWriteInFlight, errno: Errno) {
+        if !std::mem::replace(&mut self.is_refused, true) {
+            tracing::warn!(path = file_name(flight.slot), error = %errno, "cannot write the log; retrying");
+        }
+        self.in_flight = Some(LogWriteInFlight { repeat_at_ms: Some(self.now_ms + REPEAT_MS), ..flight });
     }
 
     /// Truncates the log to `to`, discarding uncommitted batches. `to` must be a batch boundary of this log and not before the snapshot.
@@ -385,7 +413,7 @@ impl Journal {
         out.push(JournalEffect::Fatal(failure));
     }
 
-    /// Writes a durability mark after an idle period, and retries background work that failed for lack of space. Call once after
+    /// Writes a durability mark after an idle period, and retries work that failed for lack of a resource. Call once after
     /// [`Journal::new`] to start the first jobs, then at each [`Journal::deadline_ms`].
     pub fn tick(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
@@ -393,6 +421,11 @@ impl Journal {
             return;
         }
         self.space.pump(self.durable.zxid, now_ms, out);
+        if let Some(LogWriteInFlight { op, slot, offset, frame, repeat_at_ms, .. }) = &mut self.in_flight
+            && repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some()
+        {
+            out.push(JournalEffect::Write { op: *op, slot: *slot, offset: *offset, frame: frame.clone() });
+        }
         let idle = self.unmarked_since_ms.is_some_and(|since| now_ms >= since + self.config.mark_idle_ms);
         if idle && self.in_flight.is_none() {
             let segment = *self.space.current().expect("an unmarked batch is in the current segment");
@@ -433,12 +466,12 @@ impl Journal {
         self.space.snapshot_cancelled();
     }
 
-    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Every error except a full disk is fatal.
+    /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Only a disk failure is fatal.
     pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         match result {
             Ok(pointer) => self.space.snapshot_written(pointer),
-            Err(errno) if errno.is_full() => self.space.snapshot_refused(now_ms),
+            Err(errno) if !errno.is_failure() => self.space.snapshot_refused(now_ms),
             Err(errno) => {
                 let file = "snapshot".to_string();
                 return self.fail(DiskFailure { file, offset: 0, errno }, out);

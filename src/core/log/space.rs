@@ -25,6 +25,9 @@ const PADDING_FACTOR: u64 = 8;
 /// A snapshot up to this size may be larger than the log that it makes obsolete.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
 
+/// Delay before repeating a write that the server cannot continue without.
+pub(super) const REPEAT_MS: u64 = 50;
+
 /// Tunable settings of the log. The segment size is not among them; it is fixed when the directory is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogConfig {
@@ -90,6 +93,10 @@ pub(super) struct LogSpace {
     blank: BTreeSet<u32>,
     generation: u64,
     job: Option<LogJob>,
+    /// When to repeat `job`, which was refused for lack of a resource.
+    repeat_at_ms: Option<u64>,
+    /// The last attempt of `job` was refused.
+    is_job_refused: bool,
     /// Bytes zero-filled so far in the next slot's file, which the superblock does not count yet.
     prepared: u64,
     /// Superblock updates that were requested but are not yet durable.
@@ -127,6 +134,8 @@ impl LogSpace {
             blank: recovered.blank.iter().copied().collect(),
             generation: recovered.generation,
             job: None,
+            repeat_at_ms: None,
+            is_job_refused: false,
             prepared: 0,
             promise: None,
             install: None,
@@ -378,12 +387,19 @@ impl LogSpace {
         waits.then_some(self.retry_at_ms)
     }
 
+    /// Returns when the refused job is repeated.
+    pub fn repeat_at_ms(&self) -> Option<u64> {
+        self.repeat_at_ms
+    }
+
     /// Starts the next job if one is due and none is running.
     pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<JournalEffect>) {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
-            out.extend(self.job.clone().map(JournalEffect::Background));
+        } else if self.repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+            return;
         }
+        out.extend(self.job.clone().map(JournalEffect::Background));
     }
 
     fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
@@ -424,18 +440,25 @@ impl LogSpace {
     /// Handles the result of the running job. An error is fatal.
     pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<SuperblockChanges, DiskFailure> {
         let job = self.job.take().expect("a job is running");
+        let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
             (LogJob::PrepareSegment { to, .. }, Ok(())) => {
                 self.segment_refused = false;
                 self.prepared = *to;
             }
-            (LogJob::PrepareSegment { .. }, Err(errno)) if errno.is_full() => {
+            (LogJob::PrepareSegment { .. }, Err(errno)) if !errno.is_failure() => {
                 self.segment_refused = true;
                 self.prepared = 0;
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
             (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written, now_ms)),
             (LogJob::RemoveSnapshot { .. }, Ok(())) => {}
+            (_, Err(errno)) if !errno.is_failure() => {
+                if !was_refused {
+                    tracing::warn!(path = job.file_name(), error = %errno, "cannot update a data file; retrying");
+                }
+                (self.job, self.repeat_at_ms, self.is_job_refused) = (Some(job), Some(now_ms + REPEAT_MS), true);
+            }
             (_, Err(errno)) => return Err(DiskFailure { file: job.file_name(), offset: 0, errno }),
         }
         Ok(SuperblockChanges::default())

@@ -35,9 +35,18 @@ impl Pipeline {
         self.recall_state();
         self.apply_stage.abandon();
         self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });
+        if !self.node.can_load_beside(self.tree.memory_bytes(), pointer.bytes) {
+            // The journal has switched, so the next run loads only the new tree.
+            return self.effects.push_back(PipelineEffect::StartAgain);
+        }
         self.effects.push_back(PipelineEffect::TellAll(CoreControl::Evict));
         let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
         self.effects.push_back(PipelineEffect::Work(BackgroundTask::Load { pointer, cluster, hash_seed }));
+    }
+
+    /// Returns whether a peer's snapshot is being installed.
+    pub fn is_installing(&self) -> bool {
+        self.installing.is_some()
     }
 
     fn installing(&mut self) -> &mut SnapshotInstall {

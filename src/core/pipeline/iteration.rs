@@ -185,6 +185,11 @@ impl Pipeline {
         self.drain_effects(now);
     }
 
+    /// See [`Journal::set_reserve_in_use`].
+    pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
+        self.journal.set_reserve_in_use(is_in_use);
+    }
+
     /// Reports the completion of a log write.
     pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
         self.timeline.write_ended(now.us);

@@ -69,7 +69,7 @@ pub enum PipelineEffect {
     TellAll(CoreControl),
     /// The disk has lost acknowledged data: quarantine its files and restart without them.
     SetAside,
-    /// The log has been repaired: restart from it.
+    /// Restart from the disk: the log has been repaired, or a snapshot being installed does not fit in memory next to the old tree.
     StartAgain,
     /// Exit the process: the server must send nothing more that depends on this disk.
     Fatal(DiskFailure),

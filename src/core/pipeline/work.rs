@@ -174,6 +174,13 @@ pub enum FatalDiskError {
     Load { path: String, error: LoadError },
 }
 
+/// Logs that a partial snapshot still takes space. The superblock does not name the file, so the next startup removes it.
+fn report_leftover(removal: Result<(), Errno>) {
+    if let Err(errno) = removal {
+        tracing::warn!(error = %errno, "cannot remove a partial snapshot");
+    }
+}
+
 /// Runs the tasks of one lane.
 pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
@@ -234,8 +241,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             let wanted = cut.still.load(Ordering::Relaxed);
             let pushed = if wanted { file.push(&chunk) } else { Ok(()) };
             if !wanted || pushed.is_err() {
-                // If removal fails too, the next startup removes the file, since the superblock does not name it.
-                let _ = file.abandon();
+                report_leftover(file.abandon());
                 return pushed.map_or_else(|errno| TaskResult::SnapshotWritten(Err(errno)), |()| TaskResult::SnapshotCancelled);
             }
         }
@@ -265,15 +271,14 @@ impl<D: Disk + Clone> LaneWorker<D> {
             },
             Err(bad) => bad,
         };
-        // A full disk is retried later; any other I/O error is fatal.
+        // Unless the disk has failed, the snapshot is fetched again.
         if let SnapshotFileError::Io(errno) = bad
-            && !errno.is_full()
+            && errno.is_failure()
         {
             return Err(DiskFailure { file: pointer.file_name(), offset: 0, errno }.into());
         }
         if let Some(file) = self.incoming.take() {
-            // If removal fails, the next startup removes the file.
-            let _ = file.abandon();
+            report_leftover(file.abandon());
         }
         Ok(TaskResult::PieceStored { pointer, end: None })
     }

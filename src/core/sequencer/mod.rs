@@ -14,6 +14,7 @@ mod leadership;
 mod liveness;
 mod local;
 mod members;
+mod memory;
 mod owners;
 mod pacing;
 mod proposals;
@@ -27,6 +28,7 @@ mod waiting;
 pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
 pub use local::LocalSessionConfig;
 pub use members::MembersConfig;
+pub use memory::MemoryLimits;
 pub use server_lists::{ListAnnouncement, PendingListChange};
 pub use validation::{ValidationJob, ValidationResult};
 
@@ -51,6 +53,7 @@ use falconer_wire::zxid::Zxid;
 use gate::ClientGate;
 use leadership::{EpochStage, Leader, Leadership};
 use local::LocalSessions;
+use memory::EnsembleMemory;
 use owners::{PendingSessionOwner, SessionOwners};
 use pacing::LargeTxnPacing;
 use proposals::Proposals;
@@ -110,8 +113,7 @@ pub struct Sequencer {
     proposals: Proposals,
     validation: Option<ValidationState>,
     pacing: LargeTxnPacing,
-    /// The tree exceeds its memory limit.
-    tree_is_full: bool,
+    memory: EnsembleMemory,
     next_reap_ms: u64,
 
     // Requests in flight.
@@ -164,7 +166,7 @@ impl Sequencer {
             proposals: Proposals::new(tail),
             validation: None,
             pacing: LargeTxnPacing::Free,
-            tree_is_full: false,
+            memory: EnsembleMemory::new(config.tree_bytes_max),
             next_reap_ms: now_ms + config.reap.interval_ms,
             parked: ParkedRequests::default(),
             forwarded: ForwardedRequests::default(),
@@ -383,17 +385,6 @@ impl Sequencer {
         self.resolve_aborted_transfer();
         self.check_memory_limit(memory_bytes);
         self.unpark(state, now_ms, wall_ms);
-    }
-
-    fn check_memory_limit(&mut self, bytes: usize) {
-        let max = self.config.tree_bytes_max;
-        match std::mem::replace(&mut self.tree_is_full, bytes > max) {
-            false if bytes > max => {
-                tracing::warn!(tree_mib = bytes >> 20, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
-            }
-            true if bytes <= max => tracing::info!(tree_mib = bytes >> 20, "tree memory is below its limit; writes are accepted again"),
-            _ => {}
-        }
     }
 
     /// Gives every session its full timeout, as a new leader must.

@@ -19,6 +19,9 @@ impl Sequencer {
         if self.zab.version() < version::IDENTITIES_AND_TREES {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::UNIMPLEMENTED });
         }
+        if !self.can_afford_replacement(state, session) {
+            return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::SYSTEM_ERROR });
+        }
         self.proposals.close(&self.zab);
         self.propose(zxid, wall_ms, session, origin, Op::Replace);
         self.proposals.close(&self.zab);

@@ -90,6 +90,7 @@ impl Sequencer {
         if let Some(message) = self.lists.on_peer_up(peer, version) {
             self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer, message }));
         }
+        self.announce_memory(peer, version);
         self.zab.peer_up(peer, version, now_ms);
         self.drain_zab_effects(now_ms);
     }
@@ -127,6 +128,9 @@ impl Sequencer {
                     }
                     Err(bad) => self.bad_peer(peer, &bad),
                 };
+            }
+            None if fields.first() == Some(&MemoryLimits::KIND) => {
+                return self.on_memory_announcement(peer, fields).map_or_else(|bad| self.bad_peer(peer, &bad), Some);
             }
             None => PeerMessage::decode(fields),
         };

@@ -96,9 +96,7 @@ impl Sequencer {
         if let Some(ids) = submit.ids {
             self.record_identities(origin, submit, ids, state);
         }
-        let grows = grows(submit.opcode);
-        // Sessions can be created while the tree is full, because a client needs one to delete nodes.
-        if grows && (self.zab.lacks_room() || self.tree_is_full && submit.opcode != op::CREATE_SESSION) {
+        if (self.zab.lacks_room() || self.memory.is_full()) && grows(submit) {
             return self.respond(origin, SequencerResponse::Refused { code: Code::SYSTEM_ERROR });
         }
         match submit.opcode {
@@ -272,10 +270,17 @@ fn session_id(server: u16, zxid: Zxid, is_taken: impl Fn(i64) -> bool) -> i64 {
     (0..=0xff).map(|bits| id ^ bits << 48).find(|id| !is_taken(*id)).unwrap_or(id)
 }
 
-/// Returns whether a request can permanently use more space.
-fn grows(opcode: i32) -> bool {
-    let shrinks = matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CLOSE_SESSION);
-    !shrinks && !matches!(opcode, LEAD | op::LEADS | opcode::SYNC | op::BARRIER | op::ATTACH_SESSION | op::FORGET)
+/// Returns whether a request is rejected while memory or disk space is short. A new session is not: a client needs one to delete nodes.
+fn grows(submit: &SubmitRequest<'_>) -> bool {
+    let shrinks = |opcode| matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CHECK);
+    match submit.opcode {
+        op::CREATE_SESSION | op::ATTACH_SESSION | opcode::CLOSE_SESSION | op::FORGET => false,
+        LEAD | op::LEADS | opcode::SYNC | op::BARRIER => false,
+        opcode::MULTI => {
+            !matches!(Request::decode(submit.opcode, submit.body), Ok(Request::Multi(ops)) if ops.iter().all(|op| shrinks(op.opcode())))
+        }
+        opcode => !shrinks(opcode),
+    }
 }
 
 #[cfg(test)]

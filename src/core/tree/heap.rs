@@ -18,6 +18,7 @@ use super::versions::{VersionRef, VersionTracker};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// Objects of one size class share 64 KiB chunks.
@@ -51,6 +52,8 @@ const LINE_WORDS: usize = 8;
 const PREFETCHED_WORDS_MAX: usize = 256;
 /// Prefetch distance, in objects, while freeing.
 const FREED_AHEAD: usize = 12;
+/// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that mimalloc and the kernel use.
+const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 /// End of a chunk's free list.
 const NO_SLOT: u16 = u16::MAX;
 
@@ -79,6 +82,8 @@ impl HeapHandle {
 struct HeapRegion {
     base: *mut u64,
     words: usize,
+    /// Length of the mapping. Less than `words` if the range is not reserved and the mapping grows with the heap.
+    mapped_words: AtomicUsize,
     /// Large objects that outlived their heap.
     orphans: Mutex<Vec<LargeObject>>,
 }
@@ -124,6 +129,12 @@ unsafe impl Sync for HeapRegion {}
 impl HeapRegion {
     /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
     fn reserve() -> HeapRegion {
+        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+        // SAFETY: the kernel writes one rlimit. On failure the initial values remain.
+        unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
+        if limit.rlim_cur != libc::RLIM_INFINITY {
+            return HeapRegion::unreserved();
+        }
         // SAFETY: `sysconf` only returns numbers.
         let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
         let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
@@ -137,19 +148,41 @@ impl HeapRegion {
             words >> 17,
             std::io::Error::last_os_error()
         );
-        HeapRegion { base: base.cast(), words, orphans: Mutex::default() }
+        HeapRegion { base: base.cast(), words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
+    }
+
+    /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that nothing else uses.
+    fn unreserved() -> HeapRegion {
+        let (words, first_words) = (1 << HeapHandle::BITS, STEP_CHUNKS * CHUNK_WORDS);
+        let mut starts = UNRESERVED_ADDRESSES.step_by(words * 8).map(std::ptr::with_exposed_provenance_mut::<u64>);
+        let Some(base) = starts.find(|start| map_at(*start, first_words)) else {
+            panic!("cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        };
+        HeapRegion { base, words, mapped_words: AtomicUsize::new(first_words), orphans: Mutex::default() }
     }
 
     /// Makes the chunks from `first` on accessible.
     fn open(&self, first: usize) {
         let words = STEP_CHUNKS * CHUNK_WORDS;
         assert!((first * CHUNK_WORDS + words) <= self.words, "the tree is larger than the machine's memory");
-        // SAFETY: the range lies within the mapping, as just checked.
+        if first * CHUNK_WORDS == self.mapped_words.load(Ordering::Relaxed) {
+            let is_mapped = map_at(self.base.wrapping_add(first * CHUNK_WORDS), words);
+            assert!(is_mapped, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+            self.mapped_words.fetch_add(words, Ordering::Relaxed);
+        }
+        // SAFETY: the range lies within the mapping: both grow in steps of the same size.
         let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
         assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
         // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
+}
+
+/// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address space limit is reached.
+fn map_at(at: *mut u64, words: usize) -> bool {
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
+    // SAFETY: the kernel refuses to replace an existing mapping, so no existing memory is affected.
+    unsafe { libc::mmap(at.cast(), words * 8, libc::PROT_NONE, flags, -1, 0) == at.cast() }
 }
 
 impl Drop for HeapRegion {
@@ -158,7 +191,7 @@ impl Drop for HeapRegion {
             large.free();
         }
         // SAFETY: this value owns the mapping, and every reader held an `Arc` of it.
-        unsafe { libc::munmap(self.base.cast(), self.words * 8) };
+        unsafe { libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8) };
     }
 }
 

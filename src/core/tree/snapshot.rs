@@ -38,6 +38,15 @@ const END: u8 = 5;
 /// Data length that encodes null data.
 const NULL: u32 = u32::MAX;
 
+/// Offset in a node's record, including its length prefix, at which the data length ends.
+pub(super) const DATA_LENGTH_END: usize = 81;
+
+/// Returns the data length of the record that starts with `head`, if that is a node with data.
+pub(super) fn node_data_bytes(head: &[u8]) -> Option<usize> {
+    let length = u32::from_le_bytes(*head.get(..DATA_LENGTH_END)?.last_chunk()?);
+    (head[4] == NODE && length != NULL).then_some(length as usize)
+}
+
 /// Appends one record; `body` appends what follows the tag.
 fn record(out: &mut Vec<u8>, tag: u8, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();

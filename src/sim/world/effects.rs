@@ -3,7 +3,7 @@
 use super::*;
 use crate::process::{PendingLogWrite, ThreadNotice};
 use falconer_core::log::disk::Errno;
-use falconer_core::pipeline::work::FatalDiskError;
+use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
 use falconer_core::sequencer::ListAnnouncement;
 use falconer_core::testing::disk::DiskFault;
 use falconer_core::zab::message::EncodedPeerMessage;
@@ -140,7 +140,8 @@ impl World {
             if fails {
                 disk.strike(disk.ops() + 2, DiskFault::Error(Errno::EIO));
             }
-            let result = disk.write_at(&file, offset, frame.bytes()).and_then(|()| disk.sync(&file));
+            let write = |disk: &SimDisk| disk.write_at(&file, offset, frame.bytes()).and_then(|()| disk.sync(&file));
+            let result = if fails { write(disk) } else { world.with_shortage(server, write) };
             process.pipeline.written(op, result, now);
             if result.is_err() {
                 // After a failed write, ignore what the server considers durable.
@@ -158,12 +159,15 @@ impl World {
             thread.worker.piece_bytes = *world.dice.pick(&SNAPSHOT_PIECES);
             let roll = world.dice.roll();
             let machine = world.machines.get_mut(&server).expect("the machine exists");
-            if lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job) {
+            let fails = lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job);
+            if fails {
                 machine.disk.strike(machine.disk.ops() + 1 + roll % 3, DiskFault::Error(Errno::EIO));
             }
-            match thread.worker.run(task) {
+            // A repair that runs out of something ends the process, which then starts again.
+            let is_exempt = fails || matches!(task, BackgroundTask::Fill { .. });
+            match if is_exempt { thread.worker.run(task) } else { world.with_shortage(server, |_| thread.worker.run(task)) } {
                 Ok(done) => process.notices.push_back(ThreadNotice::Done(done)),
-                Err(FatalDiskError::Write(_)) => process.outs.push(ProcessEffect::Died),
+                Err(FatalDiskError::Write(failure)) => process.die(&failure),
                 Err(bad) => world.on_corrupt_read(process, server, &bad),
             }
             world.wake_pipeline(process, server, 5);

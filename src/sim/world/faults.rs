@@ -161,6 +161,10 @@ impl World {
                 self.after(for_ms * 1000, SimEvent::Room { server });
                 Some("full disk")
             }
+            SimFault::Shortage { server, for_ms } => {
+                self.begin_shortage(self.fault_target(server)?, for_ms);
+                Some("shortage")
+            }
             SimFault::RotSnapshot { server, pick } => {
                 let server = self.fault_target(server)?;
                 self.damage(server, damage::rot_snapshot, pick).then_some("rotten snapshot")

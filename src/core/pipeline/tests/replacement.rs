@@ -93,3 +93,38 @@ fn a_disabled_restore_is_denied_even_to_the_super_user() {
     let responses: Vec<_> = server.frames(client).iter().map(|frame| (frame.0.xid, frame.0.err)).collect();
     assert_eq!(responses, [(1, Code::OK), (2, Code::NO_AUTH)]);
 }
+
+#[test]
+fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
+    let (long, large) = ("n".repeat(300), vec![1; 3000]);
+    type Shape<'a> = (&'a dyn Fn(usize) -> String, &'a [u8]);
+    let shapes: [Shape<'_>; 4] = [
+        (&|n| format!("/{n}"), b""),
+        (&|n| format!("/{n}"), &large),
+        (&|n| format!("/{long}{n}"), b""),
+        (&|n| format!("/{}{}", n / 4, "/a".repeat(n % 4)), b""),
+    ];
+    for (path, data) in shapes {
+        let mut server = guarded();
+        let operator = server.session(0);
+        let empty_bytes = server.pipeline.tree().memory_bytes();
+        for n in 0..600 {
+            let node = CreateRequest { path: path(n).into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::Persistent };
+            assert_eq!(server.err(operator, &Request::Create(node)), Code::OK);
+        }
+        become_super(&mut server, operator);
+        let records = snapshot(&server);
+        upload(&mut server, operator, &records, 10_007);
+        let view = server.pipeline.tree().view().clone();
+        let session = view.sessions().next().unwrap().0;
+        let built = view.replacement(session, view.applied(), 0).unwrap().memory_bytes() - empty_bytes;
+        let estimate = view.replacement_bytes(session);
+        assert!(built <= estimate && estimate <= 4 * built, "{}: estimated {estimate}, built {built}", path(3));
+
+        let current = server.pipeline.tree().memory_bytes();
+        server.pipeline.node.set_peak_bytes_max(current + built / 2);
+        assert_eq!(server.err(operator, &REPLACE), Code::SYSTEM_ERROR);
+        server.pipeline.node.set_peak_bytes_max(2 * (current + estimate));
+        assert_eq!(server.err(operator, &REPLACE), Code::OK);
+    }
+}
