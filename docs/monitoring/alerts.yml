@@ -51,6 +51,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses more than 90% of its file descriptors"
           description: "New connections will fail at the limit. Raise LimitNOFILE, or find the client that leaks connections."
+      - alert: FalconerConnectionsLow
+        expr: num_alive_connections{job="falconer"} / falconer_connections_limit{job="falconer"} > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has more than 90% of the connections that it accepts"
+          description: "Raise LimitNOFILE, the memory limit or client.connections_max, or find the client that leaks connections."
+      - alert: FalconerTreeLarge
+        expr: falconer_memory_part_bytes{job="falconer",part="tree"} / ignoring (part) falconer_tree_limit_bytes{job="falconer"} > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90% of its memory for the tree"
+          description: "At the limit, the whole ensemble rejects writes that grow the tree. Delete nodes, or add memory."
+      - alert: FalconerMemoryLow
+        expr: falconer_memory_bytes{job="falconer"} / falconer_memory_limit_bytes{job="falconer"} > 0.95
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 95% of its memory"
+          description: "Check whether the settings in [limits] add up to more than is available, which the server logs at startup."
+      - alert: FalconerOutOfResources
+        expr: falconer_disk_reserve_in_use{job="falconer"} > 0 or rate(falconer_io_shortages{job="falconer"}[2m]) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has run out of disk space, descriptors or memory"
+          description: "Writes are delayed or rejected. The server's log names the error."
       - alert: FalconerSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(falconer_request_seconds_bucket{job="falconer",operation=~"create|delete|set_.*|multi"}[5m]))) > 1
         for: 10m

@@ -8,7 +8,8 @@ use crate::output::print;
 use clap::Args;
 use falconer_runtime::config::Config;
 use falconer_runtime::probe;
-use falconer_runtime::{CpuTopology, EPOLL_COST, ThreadPlacement, locked_memory, open_files};
+use falconer_runtime::resources::{ResourcePlan, SystemLimits};
+use falconer_runtime::{CpuTopology, EPOLL_COST, ThreadPlacement, locked_memory};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;
 use hdrhistogram::Histogram;
@@ -71,7 +72,7 @@ fn bad(text: impl Into<String>) -> DoctorFinding {
 /// Prints the findings to standard output. Exits with 1 if any finding is bad, otherwise with 0.
 pub fn run(doctor: &Doctor) -> Exit {
     let mut worst = DoctorVerdict::Good;
-    for finding in check_machine().into_iter().chain(check_disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
+    for finding in check_machine(&doctor.data_dir).into_iter().chain(check_disk(&doctor.data_dir, Duration::from_secs(doctor.seconds))) {
         let DoctorFinding { verdict, text } = finding;
         let (mark, name) = match verdict {
             DoctorVerdict::Good => ("ok     ", "ok"),
@@ -90,8 +91,9 @@ fn kernel_file(path: &str) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_string())
 }
 
-fn check_machine() -> Vec<DoctorFinding> {
-    let (topology, defaults) = (CpuTopology::of_this_machine(), Config::default());
+fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
+    let (topology, mut defaults) = (CpuTopology::of_this_machine(), Config::default());
+    (defaults.data.dir, defaults.data.log_dir) = (data_dir.into(), data_dir.into());
     let placements = ThreadPlacement::of(&topology, &defaults);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -104,7 +106,11 @@ fn check_machine() -> Vec<DoctorFinding> {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),
     });
-    found.push(check_open_files(open_files().hard));
+    let system = SystemLimits::read(&defaults);
+    found.push(check_open_files(system.descriptors));
+    found.extend(
+        ResourcePlan::new(system, &defaults, &placements).map_or_else(|error| vec![bad(error.to_string())], |plan| check_plan(&plan)),
+    );
     let clock = kernel_file("/sys/devices/system/clocksource/clocksource0/current_clocksource");
     found.extend(clock.map(|clock| check_clock(&clock)));
     let governor = kernel_file("/sys/devices/system/cpu/cpu0/cpufreq/scaling_governor");
@@ -116,6 +122,29 @@ fn check_machine() -> Vec<DoctorFinding> {
     let swappiness = kernel_file("/proc/sys/vm/swappiness").and_then(|text| text.parse().ok());
     let swap = kernel_file("/proc/swaps").is_some_and(|text| text.lines().count() > 1);
     found.extend(swappiness.filter(|_| swap).map(check_swap));
+    found
+}
+
+/// Describes how a server with the default settings divides its resources.
+fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
+    let ResourcePlan { system, connections, sessions, own_descriptors, .. } = plan;
+    let mut found = vec![match plan.is_overcommitted() {
+        true => advice(format!("memory: {plan}: that is more than there is; add memory, or lower threads.shards")),
+        false => good(format!("memory: {plan}")),
+    }];
+    if plan.memory_bytes < system.memory_bytes {
+        found.push(advice(format!(
+            "address space: limited, which leaves {} MiB unused: raise `ulimit -v` and `ulimit -d`",
+            (system.memory_bytes - plan.memory_bytes) >> 20
+        )));
+    }
+    found.push(good(format!(
+        "clients: at most {connections} connections and {sessions} sessions; the server keeps {own_descriptors} descriptors for itself"
+    )));
+    if system.disk_bytes > 0 {
+        let (total, reserve) = (system.disk_bytes >> 20, plan.disk_reserve_bytes >> 20);
+        found.push(good(format!("disk space: {total} MiB, of which {reserve} are reserved for sessions and deletes when it is full")));
+    }
     found
 }
 

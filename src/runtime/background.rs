@@ -4,10 +4,10 @@
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
-use crate::lifecycle::die;
+use crate::lifecycle::{die, give_up};
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane};
+use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -66,7 +66,12 @@ fn spawn(
         while let Ok(first) = tasks.recv() {
             let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
             while let Some(task) = next {
-                server.post_pipeline(PipelineMessage::Done(worker.run(task).unwrap_or_else(|unreliable| die(&unreliable))));
+                match worker.run(task) {
+                    Ok(result) => server.post_pipeline(PipelineMessage::Done(result)),
+                    // The repair of a corrupt log, during which the server serves no clients.
+                    Err(FatalDiskError::Write(shortage)) if !shortage.errno.is_failure() => give_up(&shortage),
+                    Err(failure) => die(&failure),
+                }
                 next = release_at.checked_duration_since(Instant::now()).and_then(|left| tasks.recv_timeout(left).ok());
             }
             sys::release_own_pages();

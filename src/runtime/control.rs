@@ -10,6 +10,7 @@ use crate::mesh::SleepFlag;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
 use crate::peer_queries::PeerQueryMessage;
+use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
 use crate::shields::PortTransport;
 use falconer_auth::gssapi;
@@ -233,6 +234,7 @@ pub struct ServerShared {
     pub pipeline: usize,
     /// Number of cores that serve clients. They come first in `cores`.
     pub shards: usize,
+    pub plan: ResourcePlan,
     pub admission: ConnectionRegistry,
     pub certificates: CertificateState,
     /// `None` if audit logging is disabled.
@@ -257,12 +259,13 @@ pub struct ServerShared {
 
 impl ServerShared {
     /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
-    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>) -> io::Result<ServerShared> {
+    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>, plan: ResourcePlan) -> io::Result<ServerShared> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
         Ok(ServerShared {
             cores: (0..count).map(|_| CoreHandle::new()).collect::<io::Result<_>>()?,
             pipeline: if dedicated { shards } else { 0 },
             shards,
+            plan,
             admission: ConnectionRegistry::new(shards),
             certificates: CertificateState::default(),
             audit,

@@ -1,4 +1,5 @@
-//! One core's thread: a glommio executor, used only to name and pin it, or a plain thread where io_uring is unavailable.
+//! One core's thread: a glommio executor, used only to name and pin it, or a plain thread where io_uring is unavailable
+//! or the resource plan has nothing to spare for the executor.
 //!
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads the tree; the other cores wait for
 //! their view of it. A panic on any core aborts the process.
@@ -71,12 +72,12 @@ impl CoreThread {
 pub fn spawn(seed: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = format!("core-{}", seed.links.core);
     match seed.host {
-        IoBackend::Uring => spawn_hosted(seed, &name, cpu).map(CoreThread::Hosted),
-        IoBackend::Epoll => spawn_plain(seed, name, cpu).map(CoreThread::Plain),
+        IoBackend::Uring if seed.links.server.plan.has_executors => spawn_hosted(seed, &name, cpu).map(CoreThread::Hosted),
+        _ => spawn_plain(seed, name, cpu).map(CoreThread::Plain),
     }
 }
 
-/// Starts a thread without glommio, which cannot run without io_uring.
+/// Starts a thread without glommio.
 fn spawn_plain(seed: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
     let on_its_core = move || match cpu.map_or(Ok(()), |cpu| sys::stay_on(&[cpu])) {
         Ok(()) => run(seed),
@@ -143,8 +144,9 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
-        let node_config = sequencer_config(&config, &recovered, tree.view(), server.cores.len(), seed as u64);
-        let node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
+        let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
+        let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
+        node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
         let mut journal = Journal::new(&recovered, log_config(&config), seed);
         journal.retain_history(config.feed.retention_s * 1000, config.feed.retention_mb << 20);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);

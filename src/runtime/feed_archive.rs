@@ -29,7 +29,7 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
                 Ok((core, read)) => {
                     if now_ms >= next_measure_ms {
                         (free_bytes, next_measure_ms) =
-                            (memory::total_bytes().saturating_sub(memory::used_bytes()), now_ms + MEASURE_EVERY_MS);
+                            (server.plan.memory_bytes.saturating_sub(memory::used_bytes()), now_ms + MEASURE_EVERY_MS);
                     }
                     server.cores[core].post(CoreMessage::Archive(archive.read(source(&server, free_bytes), read, now_ms)));
                 }

@@ -34,12 +34,15 @@ use falconer_core::tree::TreeView;
 use listener::HttpListener;
 use rights::OperatorAuth;
 use std::net::SocketAddr;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 use tokio::sync::{Semaphore, oneshot};
 
 const CONTENT_POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
+
+/// Workers for blocking tasks are kept for as long as any server runs.
+const WORKER_KEEP_ALIVE: Duration = Duration::from_secs(u32::MAX as u64);
 
 /// The result of a handler: a response, or an error response.
 type Outcome<T = HttpResponse> = Result<T, HttpResponse>;
@@ -47,7 +50,8 @@ type Outcome<T = HttpResponse> = Result<T, HttpResponse>;
 /// State shared by all request handlers.
 struct HttpState {
     server: Arc<ServerShared>,
-    questions: mpsc::Sender<FourLetterRequest>,
+    /// Set after recovery.
+    questions: OnceLock<mpsc::Sender<FourLetterRequest>>,
     tls: Arc<HttpTls>,
     config: AdminConfig,
     /// This server's client address.
@@ -62,35 +66,46 @@ struct HttpState {
     enforces_authentication: bool,
 }
 
-/// Starts the HTTP thread, unless both listeners are disabled. The thread runs until the process exits.
-pub fn start(
-    server: Arc<ServerShared>,
-    disk: Arc<FileDisk>,
-    questions: mpsc::Sender<FourLetterRequest>,
-    tls: Arc<HttpTls>,
-    config: &Config,
-) -> io::Result<()> {
+/// Handle to the HTTP thread, if it runs.
+pub struct HttpServer(Option<Arc<HttpState>>);
+
+impl HttpServer {
+    /// Serves all routes from now on. Call once the data directory is recovered and the admin thread runs.
+    pub fn open(&self, config: &Config, questions: mpsc::Sender<FourLetterRequest>) {
+        if let Some(state) = &self.0 {
+            state.operators.issue_token(&config.data.dir);
+            state.questions.get_or_init(|| questions);
+        }
+    }
+}
+
+/// Starts the HTTP thread, unless both listeners are disabled. The thread runs until the process exits. Until
+/// [`HttpServer::open`], it serves only the liveness probe.
+pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, config: &Config) -> io::Result<HttpServer> {
     let Config { admin, metrics, .. } = config;
     let listener = |address, port, is_admin| HttpListener { address: SocketAddr::new(address, port), is_admin };
     let admin = admin.enabled.then(|| listener(admin.address, admin.port, true));
     let metrics = (metrics.port > 0).then(|| listener(metrics.address, metrics.port, false));
     if admin.is_none() && metrics.is_none() {
-        return Ok(());
+        return Ok(HttpServer(None));
     }
     let state = Arc::new(HttpState {
         downloads: Downloads::new(server.clone(), disk),
+        // Each consumer counts as a request in progress, and the other routes keep the other half of those.
+        feed_consumers: Arc::new(Semaphore::new(server.plan.http_connections / 4)),
         server,
-        questions,
+        questions: OnceLock::new(),
         tls,
         config: config.admin.clone(),
         client_address: config.tls_address().filter(|_| !config.client.uses_port()).unwrap_or(config.client_address()),
         operators: OperatorAuth::new(config),
         traversals: Arc::new(Semaphore::new(1)),
-        feed_consumers: Arc::new(Semaphore::new(feed::CONSUMERS_MAX)),
         body_bytes_max: config.client.frame_bytes_max,
         enforces_authentication: config.admits_nobody_unknown(),
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(WORKER_KEEP_ALIVE).build()?;
+    // tokio panics if it has no worker for blocking tasks and cannot start one, so the first is started now.
+    runtime.spawn_blocking(sys::give_way);
     for listener in admin.into_iter().chain(metrics) {
         runtime.spawn(listener.run(state.clone(), routes::router(&state, listener.is_admin)));
     }
@@ -98,7 +113,7 @@ pub fn start(
         sys::give_way();
         runtime.block_on(std::future::pending::<()>());
     })?;
-    Ok(())
+    Ok(HttpServer(Some(state)))
 }
 
 impl HttpState {
@@ -107,11 +122,17 @@ impl HttpState {
         Duration::from_millis(self.config.idle_timeout_ms)
     }
 
+    /// Returns true until the data directory is recovered and the admin thread runs.
+    fn is_recovering(&self) -> bool {
+        self.questions.get().is_none()
+    }
+
     /// Executes a four-letter command on the admin thread, and returns the stats that it collects.
     async fn stats(&self, word: [u8; 4], argument: Box<[u8]>) -> ServerStats {
         let (asker, stats) = oneshot::channel();
+        let admin_thread = self.questions.get().expect("no handler that needs stats runs during recovery");
         // The receiving thread runs until all senders are dropped.
-        let _ = self.questions.send(FourLetterRequest { asker: FourLetterRequester::Http(asker), word, argument });
+        let _ = admin_thread.send(FourLetterRequest { asker: FourLetterRequester::Http(asker), word, argument });
         *stats.await.expect("every stats request gets a response")
     }
 

@@ -42,6 +42,8 @@ mod probe;
 mod progress;
 mod questions;
 mod report;
+#[doc(hidden)]
+pub mod resources;
 pub mod ring;
 mod settings;
 mod shard;
@@ -60,4 +62,4 @@ pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
-pub use {head_start::PreparedData, os::memory::total_bytes as total_memory_bytes, start::prepare_process, start::serve_prepared};
+pub use {head_start::PreparedData, start::prepare_process, start::serve_prepared};

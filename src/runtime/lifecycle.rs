@@ -8,6 +8,7 @@ use crate::membership_file::MembershipFileError;
 use crate::os::files::{FilesError, io_remedy, setup_remedy};
 use crate::os::listener::ListenError;
 use crate::probe::ProbeError;
+use crate::resources::ResourceError;
 use falconer_core::log::recovery::RecoveryError;
 use falconer_core::pipeline::LoadError;
 use falconer_wire::limits::SHARDS_MAX;
@@ -99,12 +100,20 @@ impl StartError {
     /// Returns the process exit code: 3 for corrupt data, 4 for a disk failure, otherwise 1.
     pub fn exit_code(&self) -> u8 {
         match self {
-            StartError::Recovery(RecoveryError::Io { errno, .. }) if setup_remedy(*errno).is_none() => EXIT_DISK_FAILED as u8,
+            StartError::Recovery(RecoveryError::Io { errno, .. }) if errno.is_failure() && setup_remedy(*errno).is_none() => {
+                EXIT_DISK_FAILED as u8
+            }
             StartError::Files(FilesError::Io { error, .. }) if error.raw_os_error() == Some(libc::EIO) => EXIT_DISK_FAILED as u8,
             StartError::Recovery(RecoveryError::Corrupt(_) | RecoveryError::Superblock { .. } | RecoveryError::Snapshot { .. }) => 3,
             StartError::Snapshot(_) | StartError::StaleLog { .. } => 3,
             _ => 1,
         }
+    }
+}
+
+impl From<ResourceError> for StartError {
+    fn from(error: ResourceError) -> StartError {
+        StartError::System(io::Error::other(error))
     }
 }
 
@@ -147,4 +156,10 @@ impl Drop for AbortOnPanic {
 pub fn die(failure: &dyn Display) -> ! {
     logging::say_why(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
     std::process::exit(EXIT_DISK_FAILED)
+}
+
+/// Exits because a step that only a restart can repeat has run out of a resource. Service managers restart the server.
+pub fn give_up(shortage: &dyn Display) -> ! {
+    logging::say_why(format_args!("{shortage}. Exiting; the disk has not failed, so the server can be started again"));
+    std::process::exit(1)
 }

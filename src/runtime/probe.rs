@@ -10,10 +10,8 @@ use io_uring::{Probe, opcode};
 use std::io;
 use std::sync::Arc;
 
-/// Locked memory that glommio requires for one executor.
-const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
-/// Maximum locked memory of one core's rings: three of glommio's and ours.
-const CORE_LOCKED_BYTES: u64 = 640 << 10;
+/// Maximum locked memory of one core's ring.
+pub(crate) const RING_LOCKED_BYTES: u64 = 128 << 10;
 
 /// Reason why io_uring is unavailable, with the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -84,8 +82,8 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
 }
 
 fn check_locked_memory(soft: u64, exempt: bool, cores: usize) -> Result<(), ProbeError> {
-    let need = (cores as u64 * CORE_LOCKED_BYTES).max(EXECUTOR_LOCKED_BYTES);
-    if soft < EXECUTOR_LOCKED_BYTES || (soft < need && !exempt) {
+    let need = cores as u64 * RING_LOCKED_BYTES;
+    if soft < need && !exempt {
         return Err(ProbeError::LockedMemory { have_kib: soft >> 10, need_kib: need >> 10, cores });
     }
     Ok(())
@@ -101,7 +99,7 @@ fn diagnose(error: &io::Error, locked: u64, cores: usize) -> ProbeError {
             None => ProbeError::Forbidden,
         },
         Some(libc::ENOMEM) => {
-            let need_kib = (cores as u64 * CORE_LOCKED_BYTES) >> 10;
+            let need_kib = (cores as u64 * RING_LOCKED_BYTES) >> 10;
             ProbeError::LockedMemory { have_kib: locked >> 10, need_kib, cores }
         }
         code => ProbeError::Other(code.map_or_else(|| io::ErrorKind::Other.into(), io::Error::from_raw_os_error)),
@@ -142,7 +140,7 @@ mod tests {
         }
         let little = check_locked_memory(64 << 10, false, 2).unwrap_err().to_string();
         assert!(little.contains("64 KiB") && little.contains("LimitMEMLOCK"), "{little}");
-        check_locked_memory(8 << 20, false, 3).unwrap();
+        check_locked_memory(8 << 20, false, 17).unwrap();
         check_locked_memory(1 << 20, true, 64).unwrap();
     }
 }

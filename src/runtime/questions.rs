@@ -8,13 +8,14 @@ use crate::admin::history::{self, LatencyTotals, StatsHistory};
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
-    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts, ReportedSettings, ServerMode, ServerStats,
-    StatsListings, TrafficStats, fourletter, membership,
+    CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts, ReportedSettings, ResourceStats, ServerMode,
+    ServerStats, StatsListings, TrafficStats, fourletter, membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminConfig, Config};
 use crate::control::{CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared, TAKE};
 use crate::links::SharedClusterState;
+use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer_queries::{PeerQueryMessage, PeerResponse, QueryAction};
 use crate::progress::LoadProgress;
@@ -46,6 +47,7 @@ const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
 /// Starts the admin thread.
 pub fn start(
     server: Arc<ServerShared>,
+    disk: Arc<FileDisk>,
     progress: Arc<LoadProgress>,
     identity: Arc<SharedClusterState>,
     config: &Config,
@@ -65,6 +67,7 @@ pub fn start(
         instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
         admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
         server,
+        disk,
         progress,
         // Read-only clients use `isro` to find a server that has a leader.
         allowed: if read_only_mode { whitelist.with(*b"isro") } else { whitelist },
@@ -134,6 +137,7 @@ struct AdminHandler {
     instance_id: u64,
     admin: AdminListener,
     server: Arc<ServerShared>,
+    disk: Arc<FileDisk>,
     progress: Arc<LoadProgress>,
     allowed: fourletter::Whitelist,
     enforces_authentication: bool,
@@ -251,7 +255,8 @@ impl AdminHandler {
             top: (word == fourletter::TOP).then(|| self.heaviest.top(reports.iter().flat_map(|r| &r.some_watches).map(watch_usage))),
             disks: self.disks(),
             memory_parts: memory_parts(reports, &pipeline),
-            memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: memory::total_bytes() },
+            memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: self.server.plan.memory_bytes },
+            resources: self.resources(),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
             data_dir_bytes: directory_bytes(&self.data_dir),
@@ -262,6 +267,18 @@ impl AdminHandler {
             instance_id: self.instance_id,
             cluster_id: self.identity.get().cluster,
             admin: AdminListener { address: self.server.admin_address.get().copied(), ..self.admin },
+        }
+    }
+
+    fn resources(&self) -> ResourceStats {
+        let plan = &self.server.plan;
+        ResourceStats {
+            tree_bytes_max: plan.tree_bytes,
+            client_bytes_max: plan.client_bytes(),
+            connections_max: plan.connections,
+            sessions_max: plan.sessions,
+            is_disk_reserve_in_use: self.disk.is_reserve_in_use(),
+            io_shortages: self.disk.shortage_count(),
         }
     }
 

@@ -3,9 +3,9 @@
 use crate::admin::fourletter;
 use crate::config::{Config, EnsembleConfig};
 use crate::control::ServerShared;
-use crate::os::memory;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
+use crate::resources::ResourcePlan;
 use falconer_core::acl::AuthConfig;
 use falconer_core::acl::schemes::AuthSchemes;
 use falconer_core::feed::FeedConfig;
@@ -96,13 +96,20 @@ fn zab_config(config: &Config, members: &MembersConfig, seed: u64) -> ZabConfig 
     }
 }
 
-pub(crate) fn sequencer_config(config: &Config, recovered: &RecoveredLog, tree: &TreeView, cores: usize, seed: u64) -> SequencerConfig {
+pub(crate) fn sequencer_config(
+    config: &Config,
+    recovered: &RecoveredLog,
+    tree: &TreeView,
+    server: &ServerShared,
+    seed: u64,
+) -> SequencerConfig {
     let members = members_config(config, tree);
     SequencerConfig {
         boot: recovered.run(),
         tick_ms: u64::from(config.session.tick_time_ms),
         leaderless_ms: config.replication.leaderless_ms,
-        tree_bytes_max: tree_bytes_max(config),
+        tree_bytes_max: server.plan.tree_bytes as usize,
+        waiting: server.plan.write_queues,
         zab: zab_config(config, &members, seed),
         members,
         prepare: PrepareConfig {
@@ -116,14 +123,14 @@ pub(crate) fn sequencer_config(config: &Config, recovered: &RecoveredLog, tree: 
         local: LocalSessionConfig {
             enabled: has_local_sessions(config),
             upgrading: config.replication.upgrade_local_sessions,
-            sessions_max: config.limits.sessions_max as usize,
+            sessions_max: server.plan.sessions as usize,
         },
         reap: ReapConfig {
             interval_ms: config.container.check_interval_ms,
             per_minute_max: config.container.deletions_per_minute_max as usize,
             never_used_ms: config.container.never_used_ms as i64,
         },
-        ..SequencerConfig::alone(config.server.id, cores)
+        ..SequencerConfig::alone(config.server.id, server.cores.len())
     }
 }
 
@@ -132,15 +139,8 @@ fn has_local_sessions(config: &Config) -> bool {
     config.replication.local_sessions && config.ensemble.is_some()
 }
 
-fn tree_bytes_max(config: &Config) -> usize {
-    match config.limits.tree_bytes_max {
-        0 => (memory::total_bytes() / 4 * 3) as usize,
-        bytes => bytes as usize,
-    }
-}
-
 /// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
-fn shard_limits(config: &Config, shards: usize) -> ShardLimits {
+fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLimits {
     let limits = &config.limits;
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
@@ -150,14 +150,14 @@ fn shard_limits(config: &Config, shards: usize) -> ShardLimits {
         output_bytes_max: limits.output_bytes_max as usize,
         event_bytes_max: limits.event_bytes_max as usize,
         identities_bytes_max: limits.identities_bytes_max as usize,
-        unparsed_bytes_max: limits.unparsed_bytes_max as usize / shards,
-        queued_bytes_max: limits.queued_bytes_max as usize / shards,
+        unparsed_bytes_max: plan.unparsed_bytes as usize / shards,
+        queued_bytes_max: plan.queued_bytes as usize / shards,
         watches_per_connection_max: limits.watches_per_connection_max as usize,
         watch_bytes_per_connection_max: limits.watch_bytes_per_connection_max as usize,
         watches_max: limits.watches_per_shard_max as usize,
-        watch_bytes_max: limits.watch_bytes_max as usize / shards,
-        sessions_max: limits.sessions_max as usize,
-        sessions_per_address_max: (limits.sessions_per_address_max as usize).div_ceil(shards),
+        watch_bytes_max: plan.watch_bytes as usize / shards,
+        sessions_max: plan.sessions as usize,
+        sessions_per_address_max: (plan.sessions_per_address as usize).div_ceil(shards),
     }
 }
 
@@ -173,8 +173,8 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
         session_timeout_ms_max: config.session.timeout_ms_max as i32,
         connections_per_address_max: config.client.connections_per_address_max as usize,
         loopback_exempt: !config.client.limit_loopback,
-        connections_max: config.client.connections_max as usize,
-        bounds: shard_limits(config, server.shards),
+        connections_max: server.plan.connections as usize,
+        bounds: shard_limits(config, &server.plan, server.shards),
         read_work_max: READ_WORK_MAX,
         event_work_max: TURN_WORK_MAX,
         credit_pool: server.credit_pool.clone(),
@@ -195,8 +195,8 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
     }
 }
 
-pub(crate) fn feed_config(config: &Config) -> FeedConfig {
-    let buffer_bytes = (config.feed.buffer_mb << 20) as usize;
+pub(crate) fn feed_config(config: &Config, plan: &ResourcePlan) -> FeedConfig {
+    let buffer_bytes = plan.feed_bytes as usize;
     FeedConfig { buffer_bytes, always_buffer: config.feed.always_buffer || config.watch.replay }
 }
 

@@ -33,6 +33,7 @@ use crate::placement::ThreadPlacement;
 use crate::probe;
 use crate::progress::LoadProgress;
 use crate::questions;
+use crate::resources::{ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::settings;
 use crate::shard::ShardChannels;
@@ -85,6 +86,7 @@ pub fn serve_prepared(
 pub fn prepare_process() {
     sys::reserve_descriptors(sys::raise_open_files().min(DESCRIPTORS_RESERVED));
     sys::use_small_pages();
+    sys::survive_file_size_limit();
 }
 
 fn run(
@@ -106,6 +108,13 @@ fn run(
     };
     let doors = ClientListeners::bind(&config)?;
     let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
+    let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?;
+    let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit_log(&config)?, plan)?;
+    server.feed = Arc::new(FeedHub::new(settings::feed_config(&config, &server.plan)));
+    let server = Arc::new(server);
+    // Recovery can take minutes, during which liveness probes must be answered.
+    let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
+    let http = http::start(server.clone(), disk.clone(), certificates.http.clone(), &config)?;
     let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
     let recovered = if let Some((recovered, state)) = prepared {
         head_start = Some(SnapshotPreload::Loaded(Box::new(state)));
@@ -121,13 +130,23 @@ fn run(
         config.ensemble = Some(saved);
     }
     tracing::info!("{placements}");
+    log_plan(&server.plan);
     let cores = placements.cores().len() + usize::from(learners.is_some());
     let progress = LoadProgress::new(cores, recovered.bytes_to_load(), loaded_bytes);
     let data = RecoveredData { disk, recovered, head_start, progress, membership_file };
-    let mut running = RunningServer::start(config, host, &placements, data, doors, learners)?;
+    let mut running = RunningServer::start(server, config, host, &placements, data, ServerPorts { doors, learners, http, certificates })?;
     running.run(reload, on_serving)?;
     running.stop();
     Ok(())
+}
+
+fn log_plan(plan: &ResourcePlan) {
+    tracing::info!(connections_max = plan.connections, sessions_max = plan.sessions, "memory: {plan}");
+    if plan.is_overcommitted() {
+        tracing::warn!(
+            "the memory limits add up to more than is available: lower threads.shards or the settings in [limits], or add memory"
+        );
+    }
 }
 
 fn random() -> Result<u128, StartError> {
@@ -143,6 +162,14 @@ struct RecoveredData {
     head_start: Option<SnapshotPreload>,
     progress: LoadProgress,
     membership_file: Option<MembershipFile>,
+}
+
+/// The bound listeners and the certificates for them.
+struct ServerPorts {
+    doors: ClientListeners,
+    learners: Option<learners::ZkLearnerListeners>,
+    http: http::HttpServer,
+    certificates: Certificates,
 }
 
 /// The main thread's handle to a running server.
@@ -167,18 +194,15 @@ struct RunningServer {
 
 impl RunningServer {
     fn start(
+        server: Arc<ServerShared>,
         config: Config,
         host: IoBackend,
         placements: &ThreadPlacement,
         data: RecoveredData,
-        doors: ClientListeners,
-        mut learners: Option<learners::ZkLearnerListeners>,
+        ports: ServerPorts,
     ) -> Result<RunningServer, StartError> {
         let RecoveredData { disk, recovered, mut head_start, progress, membership_file } = data;
-        let audit = audit_log(&config)?;
-        let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit)?;
-        server.feed = Arc::new(FeedHub::new(settings::feed_config(&config)));
-        let server = Arc::new(server);
+        let ServerPorts { doors, mut learners, http, certificates: Certificates { watcher, links: credentials, .. } } = ports;
         let archive = feed_archive::start(server.clone(), disk.clone())?;
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
@@ -188,7 +212,7 @@ impl RunningServer {
         let promise = recovered.promise();
         let standing = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(standing));
-        let questions = questions::start(server.clone(), progress.clone(), introduction.clone(), &config)?;
+        let questions = questions::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (up_ends, ups): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
@@ -209,8 +233,7 @@ impl RunningServer {
             waiting,
         ));
         let (config, recovered) = (Arc::new(config), Arc::new(recovered));
-        let Certificates { watcher, links: credentials, http } = certificates::start(&server, &config)?;
-        http::start(server.clone(), disk.clone(), questions.clone(), http, &config)?;
+        http.open(&config, questions.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
         let mut cores = Vec::new();
@@ -296,6 +319,7 @@ impl RunningServer {
     fn begin(&mut self) -> Result<(), StartError> {
         let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
         data_dir::begin_run(&disk, &recovered)?;
+        disk.begin_serving(self.server.plan.disk_reserve_bytes)?;
         if self.standalone {
             self.server.post_pipeline(PipelineMessage::Begin);
         }

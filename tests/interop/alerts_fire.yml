@@ -17,6 +17,13 @@ tests:
       - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="0.5"}', values: "0+1x30" }
       - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="2.0"}', values: "0+100x30" }
       - { series: 'falconer_request_seconds_bucket{job="falconer",instance="b",operation="set_data",le="+Inf"}', values: "0+100x30" }
+      - { series: 'num_alive_connections{job="falconer",instance="b"}', values: "95x30" }
+      - { series: 'falconer_connections_limit{job="falconer",instance="b"}', values: "100x30" }
+      - { series: 'falconer_memory_part_bytes{job="falconer",instance="b",part="tree"}', values: "95x30" }
+      - { series: 'falconer_tree_limit_bytes{job="falconer",instance="b"}', values: "100x30" }
+      - { series: 'falconer_memory_bytes{job="falconer",instance="b"}', values: "99x30" }
+      - { series: 'falconer_memory_limit_bytes{job="falconer",instance="b"}', values: "100x30" }
+      - { series: 'falconer_disk_reserve_in_use{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'connection_rejected{job="falconer",instance="b"}', values: "0+10x30" }
       - { series: 'falconer_sessions_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
@@ -36,6 +43,10 @@ tests:
           - { labels: '{alertname="FalconerDiskFull"}', value: 1 }
           - { labels: '{alertname="FalconerBehind"}', value: 1 }
           - { labels: '{alertname="FalconerFilesLow"}', value: 1 }
+          - { labels: '{alertname="FalconerConnectionsLow"}', value: 1 }
+          - { labels: '{alertname="FalconerTreeLarge"}', value: 1 }
+          - { labels: '{alertname="FalconerMemoryLow"}', value: 1 }
+          - { labels: '{alertname="FalconerOutOfResources"}', value: 1 }
           - { labels: '{alertname="FalconerSlowWrites"}', value: 1 }
           - { labels: '{alertname="FalconerRefusesClients"}', value: 1 }
           - { labels: '{alertname="FalconerCertificateEnds"}', value: 1 }

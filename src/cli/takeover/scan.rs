@@ -6,7 +6,8 @@ use falconer_core::acl::acl_bytes;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_core::zookeeper::{FileAcl, ZkTree};
 use falconer_runtime::config::Config;
-use falconer_runtime::total_memory_bytes;
+use falconer_runtime::resources::{ResourcePlan, SystemLimits};
+use falconer_runtime::{CpuTopology, ThreadPlacement};
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_CEILING};
 use std::collections::BTreeMap;
 
@@ -47,7 +48,9 @@ pub fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
             if bytes > FRAME_BYTES_CEILING { "split its data".into() } else { remedy("jute.maxbuffer", bytes.next_power_of_two()) };
         problems.push(format!("writing {path} takes a request of {bytes} bytes, and the new servers accept only {max}: {remedy}"));
     }
-    let memory_max = if new.limits.tree_bytes_max == 0 { total_memory_bytes() / 4 * 3 } else { new.limits.tree_bytes_max };
+    let placement = ThreadPlacement::of(&CpuTopology::of_this_machine(), new);
+    let plan = ResourcePlan::new(SystemLimits::read(new), new, &placement);
+    let memory_max = plan.inspect_err(|error| problems.push(error.to_string())).map_or(u64::MAX, |plan| plan.tree_bytes);
     if tree_bytes as u64 > memory_max {
         problems.push(format!(
             "the tree needs more than the {memory_max} bytes above which the new servers reject writes: raise limits.tree_bytes_max or add memory"

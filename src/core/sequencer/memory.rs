@@ -49,13 +49,19 @@ impl MemoryLimits {
 pub(super) struct EnsembleMemory {
     own: MemoryLimits,
     peers: BTreeMap<u16, MemoryLimits>,
-    /// The tree exceeds the limit of some member.
+    /// The memory of the tree as last reported, and whether it exceeds the limit of some member.
+    used_bytes: usize,
     is_full: bool,
 }
 
 impl EnsembleMemory {
     pub fn new(tree_bytes: usize) -> EnsembleMemory {
-        EnsembleMemory { own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED }, peers: BTreeMap::new(), is_full: false }
+        EnsembleMemory {
+            own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED },
+            peers: BTreeMap::new(),
+            used_bytes: 0,
+            is_full: false,
+        }
     }
 
     pub fn is_full(&self) -> bool {
@@ -97,8 +103,9 @@ impl Sequencer {
         peers.map(|(peer, limits)| (limit(limits), *peer)).fold(own, Ord::min)
     }
 
-    pub(super) fn check_memory_limit(&mut self, state: &TreeState) {
-        let (bytes, (max, server)) = (state.memory_bytes(), self.lowest(|limits| limits.tree_bytes));
+    pub(super) fn check_memory_limit(&mut self, bytes: usize) {
+        self.memory.used_bytes = bytes;
+        let (max, server) = self.lowest(|limits| limits.tree_bytes);
         match std::mem::replace(&mut self.memory.is_full, bytes > max) {
             false if bytes > max => {
                 tracing::warn!(tree_mib = bytes >> 20, server, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
@@ -109,10 +116,10 @@ impl Sequencer {
     }
 
     /// Returns whether every member can build the tree that `session` has staged, next to the current one.
-    pub(super) fn can_afford_replacement(&self, state: &TreeState, session: i64) -> bool {
+    pub(super) fn can_afford_replacement(&self, state: &TreeView, session: i64) -> bool {
         // Proposals that are not applied yet may be further parts.
         let pending = self.proposals.unpublished_bytes();
-        let needed = state.memory_bytes() + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
+        let needed = self.memory.used_bytes + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
         let (max, server) = self.lowest(|limits| limits.peak_bytes);
         if needed > max {
             tracing::warn!(

@@ -66,6 +66,7 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.times(stats);
     list.limits(&stats.limits);
     list.feed(&stats.feed);
+    list.resources(stats);
     stats.certificate.iter().for_each(|certificate| list.certificate(certificate));
     stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", MetricValue::Counter(*lost)));
     list.window("10s", &stats.windows.ten_seconds);
@@ -227,6 +228,20 @@ impl MetricList {
         for (metric, value) in values {
             self.0.push(Metric { name: metric.into(), label: Some(("window", name.into())), value, is_ours: true });
         }
+    }
+
+    fn resources(&mut self, stats: &ServerStats) {
+        let resources = &stats.resources;
+        let gauges = [
+            ("memory_limit_bytes", stats.memory.total_bytes),
+            ("tree_limit_bytes", resources.tree_bytes_max),
+            ("client_memory_limit_bytes", resources.client_bytes_max),
+            ("connections_limit", resources.connections_max),
+            ("sessions_limit", resources.sessions_max),
+            ("disk_reserve_in_use", u64::from(resources.is_disk_reserve_in_use)),
+        ];
+        gauges.into_iter().for_each(|(name, value)| self.add_own(name, MetricValue::Gauge(value)));
+        self.add_own("io_shortages", MetricValue::Counter(resources.io_shortages));
     }
 
     fn limits(&mut self, limits: &LimitCounters) {

@@ -129,6 +129,8 @@ pub struct ServerStats {
     pub disks: Vec<DiskUsage>,
     pub memory: MemoryUsage,
     pub memory_parts: MemoryParts,
+    #[doc(hidden)]
+    pub resources: ResourceStats,
     pub open_files: u64,
     pub open_files_max: u64,
     /// Sizes of the snapshots and of the log on disk.
@@ -302,6 +304,18 @@ impl MemoryParts {
             ("log", log),
         ]
     }
+}
+
+/// The limits of the resource plan, and the shortages that the server has met.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ResourceStats {
+    pub(crate) tree_bytes_max: u64,
+    pub(crate) client_bytes_max: u64,
+    pub(crate) connections_max: u64,
+    pub(crate) sessions_max: u64,
+    pub(crate) is_disk_reserve_in_use: bool,
+    pub(crate) io_shortages: u64,
 }
 
 /// Memory held for clients, and how often they hit a limit since startup or the last `srst`.

@@ -153,7 +153,7 @@ pub struct LimitsConfig {
     pub watches_per_connection_max: u64,
     pub watch_bytes_per_connection_max: u64,
     pub watches_per_shard_max: u64,
-    /// 0: three quarters of the memory of the machine or container.
+    /// 0: the tree's share in the resource plan.
     pub tree_bytes_max: u64,
     /// Total over all connections.
     pub watch_bytes_max: u64,

@@ -5,7 +5,6 @@
 //! taken, which bounds the memory of a slow consumer.
 
 use super::guard::Call;
-use super::listener::REQUESTS_MAX;
 use super::{Outcome, link};
 use crate::admin::feed_events::{self, FeedEvents};
 use crate::admin::web::HttpResponse;
@@ -27,8 +26,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// Maximum number of concurrent consumers. Each counts as a request in progress, and the other routes keep the rest.
-pub(super) const CONSUMERS_MAX: usize = REQUESTS_MAX / 2;
 const CREDIT_BYTES: u32 = 256 << 10;
 const SESSION_MS: u32 = 30_000;
 /// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller has disconnected.
@@ -38,7 +35,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn stream(call: Call) -> Outcome<Response> {
     let (path, recursive, start) = parameters(&call).map_err(|why| HttpResponse::refusal(400, &why))?;
     call.state.view().await?;
-    let busy = |_| HttpResponse::refusal(429, &format!("This server already has {CONSUMERS_MAX} feed consumers over HTTP."));
+    let busy = |_| HttpResponse::refusal(429, "This server has reached its limit of feed consumers over HTTP.");
     let permit = call.state.feed_consumers.clone().try_acquire_owned().map_err(busy)?;
     let socket = link::connect(&call).map_err(unavailable)?;
     let (to, mut chunks) = mpsc::channel(1);

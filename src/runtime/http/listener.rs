@@ -25,11 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::LazyConfigAcceptor;
 
-/// Maximum number of open connections per listener.
-const CONNECTIONS_MAX: usize = 128;
-/// Maximum number of requests in progress per listener, not counting probes. Further ones wait.
-pub(super) const REQUESTS_MAX: usize = 64;
-const _: () = assert!(REQUESTS_MAX < CONNECTIONS_MAX);
+/// Interval at which a listener checks whether recovery has finished.
+const RECOVERY_POLL: Duration = Duration::from_millis(5);
 /// How long to retry a port that is in use. A server that has just stopped may still hold it.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const BIND_PAUSE: Duration = Duration::from_millis(50);
@@ -52,7 +49,7 @@ pub struct Connection {
     idle_since: Mutex<Option<Instant>>,
 }
 
-/// Counts a request against `REQUESTS_MAX`, and keeps its connection from being evicted.
+/// Counts a request against the listener's limit, and keeps its connection from being evicted.
 pub struct RequestPermit {
     connection: Arc<Connection>,
     _permit: OwnedSemaphorePermit,
@@ -77,6 +74,18 @@ impl Drop for RequestPermit {
 }
 
 impl HttpListener {
+    /// Logs the URL once all routes are served.
+    async fn announce(self, state: Arc<HttpState>, address: SocketAddr, https_only: bool) {
+        while state.is_recovering() {
+            sleep(RECOVERY_POLL).await;
+        }
+        if self.is_admin {
+            tracing::info!(url = %format_args!("{}://{address}/", if https_only { "https" } else { "http" }), "admin server listening");
+        } else {
+            tracing::info!(url = %format_args!("http://{address}/metrics"), "metrics server listening");
+        }
+    }
+
     pub(super) async fn run(self, state: Arc<HttpState>, router: Router) {
         let listener = match bind(self.address).await {
             Ok(listener) => listener,
@@ -86,18 +95,18 @@ impl HttpListener {
         let address = SocketAddr::new(self.address.ip(), listener.local_addr().unwrap_or(self.address).port());
         if self.is_admin {
             state.server.admin_address.get_or_init(|| address);
-            tracing::info!(url = %format_args!("{}://{address}/", if https_only { "https" } else { "http" }), "admin server listening");
-        } else {
-            tracing::info!(url = %format_args!("http://{address}/metrics"), "metrics server listening");
         }
+        tokio::spawn(self.announce(state.clone(), address, https_only));
         let use_https = || async { HttpResponse::text(403, "this port requires HTTPS: use an https:// URL\n") };
         let plaintext = if https_only { Router::new().fallback(use_https) } else { router.clone() };
-        let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
+        let connections_max = state.server.plan.http_connections;
+        // Requests in progress, not counting probes. Further ones wait.
+        let requests = Arc::new(Semaphore::new(connections_max / 2));
         let mut open: Vec<(Arc<Connection>, JoinHandle<()>)> = Vec::new();
         loop {
             let accepted = listener.accept().await;
             open.retain(|(_, task)| !task.is_finished());
-            if open.len() >= CONNECTIONS_MAX {
+            if open.len() >= connections_max {
                 let idle = open.iter().enumerate().filter_map(|(index, (connection, _))| Some(((*connection.idle_since())?, index)));
                 let (_, oldest) = idle.min().expect("there are more connections than requests in progress");
                 open.swap_remove(oldest).1.abort();

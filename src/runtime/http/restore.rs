@@ -7,6 +7,7 @@ use super::guard::{Call, discard};
 use super::link::{InternalClient, InternalResponse};
 use crate::admin::commands;
 use crate::admin::web::HttpResponse;
+use crate::os::memory;
 use axum::body::{Body, Bytes};
 use falconer_client::SessionTicket;
 use falconer_core::tree::PERMS_ALL;
@@ -34,6 +35,10 @@ const PART_BYTES: usize = 256 << 10;
 const SESSION_MS: u32 = 600_000;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
+const RESTORE_OFFLINE: &str = "Nothing was changed. Restoring into a new data directory needs memory for only one tree";
+/// Bytes of a ZooKeeper snapshot that are parsed between two checks of the memory in use.
+const MEMORY_CHECK_BYTES: usize = 1 << 20;
+
 /// An HTTP status and an error message.
 type RestoreError = (u16, String);
 
@@ -54,7 +59,8 @@ async fn stage_and_replace(call: &Call) -> Result<Zxid, RestoreError> {
     let (to_reader, pieces) = mpsc::channel(CHUNKS_MAX);
     let (to_link, mut records) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(receive(call.take_body(), call.state.idle_timeout(), to_reader));
-    let reader = spawn_blocking(move || read(UploadReader { from: pieces, piece: Bytes::new() }, &to_link));
+    let memory_bytes = call.state.server.plan.memory_bytes;
+    let reader = spawn_blocking(move || read(UploadReader { from: pieces, piece: Bytes::new() }, &to_link, memory_bytes));
     let mut link = InternalClient::open(call, SessionTicket::default(), SESSION_MS).map_err(unavailable)?;
     create_staging_parent(&mut link).await?;
     loop {
@@ -80,7 +86,7 @@ fn unavailable(error: io::Error) -> RestoreError {
 fn refusal(refused: Code) -> RestoreError {
     match refused {
         Code::NO_AUTH => (403, "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into()),
-        Code::SYSTEM_ERROR => (507, "the servers lack the memory or disk space for the snapshot".into()),
+        Code::SYSTEM_ERROR => (507, format!("the servers lack the memory or disk space for the snapshot. {RESTORE_OFFLINE}")),
         refused => (500, refused.name().into()),
     }
 }
@@ -142,8 +148,35 @@ impl Read for UploadReader {
     }
 }
 
+/// Ends the input of a parser that keeps everything in memory, before the process runs out of it.
+struct MemoryGuard<R> {
+    source: R,
+    used_bytes_max: u64,
+    unchecked_bytes: usize,
+}
+
+impl<R> MemoryGuard<R> {
+    /// Allows a third of the memory that is free: the parsed tree is converted, and then staged in the server's own.
+    fn new(source: R, memory_bytes: u64) -> MemoryGuard<R> {
+        let used_bytes = memory::used_bytes();
+        MemoryGuard { source, used_bytes_max: used_bytes + memory_bytes.saturating_sub(used_bytes) / 3, unchecked_bytes: 0 }
+    }
+}
+
+impl<R: Read> Read for MemoryGuard<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.unchecked_bytes >= MEMORY_CHECK_BYTES {
+            if memory::used_bytes() > self.used_bytes_max {
+                return Err(io::Error::other(format!("this server lacks the memory to read the snapshot. {RESTORE_OFFLINE}")));
+            }
+            self.unchecked_bytes = 0;
+        }
+        self.source.read(into).inspect(|bytes| self.unchecked_bytes += bytes)
+    }
+}
+
 /// Converts the upload to snapshot records. It is a backup file, a ZooKeeper snapshot, or already consists of records.
-fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>) -> Result<(), String> {
+fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>, memory_bytes: u64) -> Result<(), String> {
     let mut start = [0; 4];
     source.read_exact(&mut start).map_err(|_| "the request body must be a snapshot".to_owned())?;
     let mut source = start.chain(source);
@@ -154,9 +187,10 @@ fn read(mut source: impl Read, to: &mpsc::Sender<Vec<u8>>) -> Result<(), String>
             .map_err(|error| error.to_string());
     }
     if let Some(compression) = zookeeper::Compression::of_snapshot(&start) {
-        let history = zookeeper::read_snapshot(compression.open(source))
+        let history = zookeeper::read_snapshot(MemoryGuard::new(compression.open(source), memory_bytes))
             .map_err(|damage| damage.to_string())
             .and_then(|snapshot| zookeeper::alone(snapshot).map_err(|failure| failure.to_string()))?;
+        // Only `give` can fail.
         let _ = zookeeper::ZkTreeRecords { tree: &history.tree, zxid: Zxid::MAX }.write(give);
         return Ok(());
     }

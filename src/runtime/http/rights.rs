@@ -20,7 +20,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -30,8 +30,8 @@ const TOKEN_FILE: &str = "token";
 /// Verifies operator credentials and throttles failed logins.
 pub struct OperatorAuth {
     auth: AuthConfig,
-    /// `None` if the token file could not be written.
-    token: Option<AdminToken>,
+    /// Set once the token file is written.
+    token: OnceLock<AdminToken>,
     throttle: Mutex<LoginThrottle>,
     start: Instant,
 }
@@ -44,14 +44,20 @@ struct AdminToken(String);
 
 impl OperatorAuth {
     pub fn new(config: &Config) -> OperatorAuth {
-        let path = config.data.dir.join(TOKEN_FILE);
-        let token = write_token(&path)
-            .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled"));
-        OperatorAuth::of(auth_config(config), token.ok())
+        OperatorAuth::of(auth_config(config), None)
+    }
+
+    /// Writes a new token to the data directory, and accepts it from now on.
+    pub fn issue_token(&self, data_dir: &Path) {
+        let path = data_dir.join(TOKEN_FILE);
+        match write_token(&path) {
+            Ok(token) => drop(self.token.set(token)),
+            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot write admin token; token login is disabled"),
+        }
     }
 
     fn of(auth: AuthConfig, token: Option<AdminToken>) -> OperatorAuth {
-        OperatorAuth { auth, token, throttle: Mutex::default(), start: Instant::now() }
+        OperatorAuth { auth, token: token.map_or_else(OnceLock::new, OnceLock::from), throttle: Mutex::default(), start: Instant::now() }
     }
 
     pub fn auth(&self) -> &AuthConfig {
@@ -92,7 +98,7 @@ impl OperatorAuth {
         let (scheme, value) = header.trim().split_once(' ')?;
         let is_token = |token: &AdminToken| same_secret(token.0.as_bytes(), value.trim().as_bytes());
         let credentials = match scheme.to_ascii_lowercase().as_str() {
-            "bearer" if self.token.as_ref().is_some_and(is_token) => return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]),
+            "bearer" if self.token.get().is_some_and(is_token) => return Some(vec![id("super", TOKEN_USER), id(OPERATOR, "")]),
             "basic" => BASE64_STANDARD.decode(value.trim()).ok()?,
             // The format of ZooKeeper's AdminServer.
             "digest" => value.trim().as_bytes().to_vec(),

@@ -22,10 +22,12 @@ const GET: MethodFilter = MethodFilter::GET.or(MethodFilter::HEAD);
 const GET_OR_POST: MethodFilter = GET.or(MethodFilter::POST);
 const POST_OR_PUT: MethodFilter = MethodFilter::POST.or(MethodFilter::PUT);
 
+const LIVENESS_PATH: &str = "/livez";
+
 /// The routes other than AdminServer commands.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
-        route(GET_OR_POST, "/livez", Right::Probe, |call| pages::page(call, Page::Live)),
+        route(GET_OR_POST, LIVENESS_PATH, Right::Probe, |call| pages::page(call, Page::Live)),
         route(GET_OR_POST, "/readyz", Right::Probe, pages::ready),
         route(GET_OR_POST, "/metrics", Right::Metrics, |call| pages::page(call, Page::Metrics)),
         route(GET_OR_POST, "/statusz", Right::Status, |call| pages::page(call, Page::Status)),
@@ -104,6 +106,9 @@ where
 
 impl Route {
     async fn serve(self, state: Arc<HttpState>, request: Request) -> Response {
+        if state.is_recovering() && self.path != LIVENESS_PATH {
+            return HttpResponse::text(503, "loading data: verifying the log\n").into_response();
+        }
         let connection = request.extensions().get::<Arc<Connection>>().expect("the listener adds the connection").clone();
         let call = match Call::admit(state, &connection, self.right, request).await {
             Ok(call) => call,

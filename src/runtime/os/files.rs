@@ -6,16 +6,22 @@
 
 mod read_only;
 mod removal;
+mod reserve;
+mod shortage;
 
 pub use read_only::ReadOnlyDisk;
 
-use falconer_core::log::disk::{Disk, Errno};
+use falconer_core::log::disk::{Disk, Errno, ErrorClass};
 use falconer_core::log::{is_data_file, segment, superblock};
 use falconer_wire::aligned::AlignedBuf;
+use reserve::DiskReserve;
+use shortage::FileRole;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
 
 const LOCK: &str = "lock";
 const PROBE: &str = "probe";
@@ -70,7 +76,12 @@ pub(crate) fn setup_remedy(errno: Errno) -> Option<&'static str> {
 
 /// Returns the next step after an operation on a data file has failed.
 pub(crate) fn io_remedy(errno: Errno) -> &'static str {
-    setup_remedy(errno).unwrap_or(if errno.is_full() { "Free disk space" } else { "Check dmesg for disk errors" })
+    setup_remedy(errno).unwrap_or(match errno.class() {
+        ErrorClass::Exhausted if errno.is_full() => "Free disk space",
+        ErrorClass::Exhausted => "Raise the limits that `falconer doctor` shows",
+        ErrorClass::Transient => "Try again",
+        ErrorClass::Failed => "Check dmesg for disk errors",
+    })
 }
 
 /// Marker file that tells a server with an empty directory to bootstrap a new ensemble.
@@ -82,10 +93,13 @@ pub struct FileDisk {
     log_dir: PathBuf,
     direct: bool,
     _locks: Vec<File>,
+    /// One per file system. Set once the server runs.
+    reserves: OnceLock<Vec<DiskReserve>>,
+    shortages: AtomicU64,
 }
 
 /// An open data file.
-pub struct DataFile(File);
+pub struct DataFile(File, FileRole);
 
 impl FileDisk {
     /// Creates the directories if needed, locks them and tests whether O_DIRECT works in `log_dir`.
@@ -111,7 +125,7 @@ impl FileDisk {
             check_placement(&data_dir, &log_dir)?;
         }
         let direct = probe_direct(&log_dir)?;
-        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks })
+        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks, reserves: OnceLock::new(), shortages: AtomicU64::new(0) })
     }
 
     /// Returns the absolute paths of the data directory and the log directory.
@@ -207,6 +221,14 @@ impl FileDisk {
     }
 }
 
+fn role_of(name: &str) -> FileRole {
+    match segment::slot_of(name) {
+        Some(_) => FileRole::Segment,
+        None if superblock::FILES.contains(&name) => FileRole::Superblock,
+        None => FileRole::Snapshot,
+    }
+}
+
 /// Returns options for files that only this user may access. Symlinks are not followed, since one could redirect a write to any file.
 fn private_options() -> OpenOptions {
     let mut options = OpenOptions::new();
@@ -250,9 +272,11 @@ fn lock(dir: &Path) -> Result<File, FilesError> {
             return Err(FilesError::Busy { path: dir.to_path_buf(), pid: pid.trim().to_string() });
         }
     }
-    let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    written.map_err(|error| io_error_at(&path, error))?;
-    Ok(file)
+    match file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id())) {
+        // The process id is only for messages, so a full disk must not prevent startup.
+        Err(error) if !error.raw_os_error().is_some_and(|code| Errno(code).is_full()) => Err(io_error_at(&path, error)),
+        _ => Ok(file),
+    }
 }
 
 /// Tests O_DIRECT with a write and a read: some file systems reject it on open, others on first use.
@@ -285,7 +309,7 @@ impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, Errno> {
         let mut names = Vec::new();
         for (dir, is_log) in [(&self.data_dir, false), (&self.log_dir, true)] {
-            for entry in std::fs::read_dir(dir).map_err(errno)? {
+            for entry in self.open_patiently(|| std::fs::read_dir(dir)).map_err(errno)? {
                 let entry = entry.map_err(errno)?;
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 if entry.file_type().map_err(errno)?.is_dir() {
@@ -300,8 +324,8 @@ impl Disk for FileDisk {
     }
 
     fn open(&self, name: &str) -> Result<Option<DataFile>, Errno> {
-        match self.options_for(name).open(self.full_path(name)) {
-            Ok(file) => Ok(Some(DataFile(file))),
+        match self.open_patiently(|| self.options_for(name).open(self.full_path(name))) {
+            Ok(file) => Ok(Some(DataFile(file, role_of(name)))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(errno(error)),
         }
@@ -309,7 +333,12 @@ impl Disk for FileDisk {
 
     fn create(&self, name: &str) -> Result<DataFile, Errno> {
         self.remove(name)?;
-        self.options_for(name).create_new(true).open(self.full_path(name)).map(DataFile).map_err(errno)
+        let role = role_of(name);
+        if !self.may_create(role) {
+            return Err(Errno::ENOSPC);
+        }
+        let created = self.open_patiently(|| self.options_for(name).create_new(true).open(self.full_path(name)));
+        created.map(|file| DataFile(file, role)).map_err(|error| self.on_write_error(role, errno(error)))
     }
 
     fn len(&self, file: &DataFile) -> Result<u64, Errno> {
@@ -325,11 +354,11 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&self, file: &DataFile, offset: u64, buf: &[u8]) -> Result<(), Errno> {
-        file.0.write_all_at(buf, offset).map_err(errno)
+        file.0.write_all_at(buf, offset).map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
     fn sync(&self, file: &DataFile) -> Result<(), Errno> {
-        file.0.sync_data().map_err(errno)
+        file.0.sync_data().map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
     fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {
@@ -338,7 +367,7 @@ impl Disk for FileDisk {
 
     fn sync_names(&self) -> Result<(), Errno> {
         for dir in [&self.data_dir, &self.log_dir] {
-            sync_dir(dir).map_err(errno)?;
+            self.open_patiently(|| File::open(dir)).and_then(|dir| dir.sync_all()).map_err(errno)?;
         }
         Ok(())
     }
@@ -483,7 +512,7 @@ mod tests {
             while let Some(effect) = effects.pop() {
                 match effect {
                     JournalEffect::Write { op, slot, offset, frame } => {
-                        DataFile(disk.segment(slot).unwrap()).0.write_all_at(frame.bytes(), offset).unwrap();
+                        disk.segment(slot).unwrap().write_all_at(frame.bytes(), offset).unwrap();
                         journal.written(op, Ok(()), 0, &mut effects);
                     }
                     JournalEffect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),

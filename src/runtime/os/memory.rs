@@ -1,7 +1,6 @@
 //! Measures this process's memory use and limit, and returns free memory to the system. A value that the kernel does not report is 0.
 
-use super::sys;
-use std::path::Path;
+use super::{cgroup, sys};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -22,14 +21,13 @@ pub fn release_regularly() -> io::Result<()> {
 
 /// Returns the machine's memory, or the lowest cgroup limit of this process if that is less.
 pub fn total_bytes() -> u64 {
-    let machine = field("/proc/meminfo", "MemTotal:");
-    let group = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = group.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let limits = Path::new("/sys/fs/cgroup").join(group);
-    let limits = limits.ancestors().take_while(|dir| dir.starts_with("/sys/fs/cgroup"));
-    // A cgroup without a limit reports "max".
-    let limits = limits.filter_map(|dir| fs::read_to_string(dir.join("memory.max")).ok()?.trim().parse().ok());
-    limits.fold(machine, u64::min)
+    field("/proc/meminfo", "MemTotal:").min(cgroup::memory_limit().unwrap_or(u64::MAX))
+}
+
+/// Returns how much more this process may map, if `ulimit -v` or `ulimit -d` limits that.
+pub(crate) fn mappable_bytes() -> Option<u64> {
+    let limits = [(sys::address_space(), "VmSize:"), (sys::data_size(), "VmData:")].into_iter().filter(|(limit, _)| limit.soft != u64::MAX);
+    limits.map(|(limit, mapped)| limit.soft.saturating_sub(field("/proc/self/status", mapped))).min()
 }
 
 /// Returns the resident set size of this process.

@@ -1,5 +1,6 @@
 //! Thin wrappers around Linux: system calls, files, listening sockets, memory, CPU topology and systemd notifications.
 
+mod cgroup;
 pub mod files;
 pub(crate) mod listener;
 pub(crate) mod memory;

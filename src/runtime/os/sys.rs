@@ -99,6 +99,65 @@ pub fn open_files() -> ResourceLimit {
     limit(libc::RLIMIT_NOFILE)
 }
 
+/// Returns the limit on mapped bytes (`ulimit -v`).
+pub(crate) fn address_space() -> ResourceLimit {
+    limit(libc::RLIMIT_AS)
+}
+
+/// Returns the limit on writable private mappings in bytes (`ulimit -d`).
+pub(crate) fn data_size() -> ResourceLimit {
+    limit(libc::RLIMIT_DATA)
+}
+
+/// Returns the limit on the size of a file in bytes (`ulimit -f`).
+pub(crate) fn file_size() -> ResourceLimit {
+    limit(libc::RLIMIT_FSIZE)
+}
+
+/// Makes a write beyond [`file_size`] fail with EFBIG. By default it kills the process.
+pub(crate) fn survive_file_size_limit() {
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
+}
+
+/// If address space is limited, keeps the allocators from reserving most of it: mimalloc takes 1 GiB at a time, and glibc 64 MiB per
+/// thread.
+extern "C" fn economize_addresses() {
+    /// `mi_option_arena_reserve`, in KiB, for which the bindings have no name.
+    const ARENA_RESERVE: libmimalloc_sys::mi_option_t = 23;
+    if address_space().soft != u64::MAX || data_size().soft != u64::MAX {
+        // SAFETY: both calls only set a number, and no other thread exists yet.
+        unsafe {
+            libmimalloc_sys::mi_option_set(ARENA_RESERVE, 32 << 10);
+            libc::mallopt(libc::M_ARENA_MAX, 1);
+        }
+    }
+}
+
+// SAFETY: the loader calls the function before `main`, and so before the first allocation. It needs nothing of Rust's runtime.
+#[unsafe(link_section = ".init_array")]
+#[used]
+static ECONOMIZE_ADDRESSES: extern "C" fn() = economize_addresses;
+
+/// Allocates disk space for the first `bytes` of the file. Returns false if the file system cannot do that without writing them.
+pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<bool> {
+    /// ZFS accepts the call and allocates nothing.
+    const ZFS_MAGIC: libc::__fsword_t = 0x2fc1_2fc1;
+    // SAFETY: all zeros is a valid `statfs`, which the first call fills in. The descriptor is open as long as `file` is borrowed.
+    let failed = unsafe {
+        let mut stat: libc::statfs = std::mem::zeroed();
+        if libc::fstatfs(file.as_raw_fd(), &raw mut stat) == 0 && stat.f_type == ZFS_MAGIC {
+            return Ok(false);
+        }
+        libc::fallocate(file.as_raw_fd(), 0, 0, bytes as libc::off_t) != 0
+    };
+    match failed.then(io::Error::last_os_error) {
+        None => Ok(true),
+        Some(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(false),
+        Some(error) => Err(error),
+    }
+}
+
 /// Raises the soft limit on open files to the hard limit, since each client needs a descriptor. Returns the resulting soft limit.
 pub fn raise_open_files() -> u64 {
     let ResourceLimit { soft, hard } = open_files();

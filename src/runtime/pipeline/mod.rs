@@ -9,20 +9,20 @@ mod standing;
 use crate::background::BackgroundThreads;
 use crate::commit_ring::CommitProducer;
 use crate::control::{CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared};
-use crate::lifecycle::{LifecycleEvent, die};
+use crate::lifecycle::{LifecycleEvent, die, give_up};
 use crate::links::{DurableClusterState, PeerAddress, PeerLink, SharedClusterState};
 use crate::logging;
 use crate::mesh::{ByteConsumer, SlotProducer};
-use crate::os::files::FileDisk;
+use crate::os::files::{FileDisk, FilesError};
 use crate::os::sys;
 use crate::peer_queries::{IncomingQuery, PeerQueryMessage, QueryAction};
 use crate::peers::PeerLinkDriver;
-use crate::ring::{IoEvent, IoRing, WriteTarget};
+use crate::ring::{IoEvent, IoRing, WRITES_MAX, WriteTarget};
 use cores::{BEHIND_MS, ResponseLane};
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
 use falconer_core::log::disk::Errno;
-use falconer_core::log::{DiskFailure, LogWriteBuffer, LogWriteId};
+use falconer_core::log::{LogWriteBuffer, LogWriteId};
 use falconer_core::pipeline::{self, ClockReading, PeerEvent, PipelineEffect, PipelineInputs};
 use falconer_core::timing::Log;
 use falconer_wire::batch::Batch;
@@ -31,7 +31,7 @@ use falconer_wire::zxid::Zxid;
 use standing::RoleTracker;
 use std::collections::VecDeque;
 use std::fs::File;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::{Arc, mpsc};
@@ -69,8 +69,8 @@ pub struct PipelineDriver {
     identity: (u32, u16),
     /// Batches that every core has applied but that are still referenced.
     retired: VecDeque<Arc<Batch>>,
-    /// Open segment files, indexed by slot.
-    segments: Vec<Option<File>>,
+    /// The most recently opened segments with their slots: as many as writes in flight can refer to.
+    segments: VecDeque<(u32, File)>,
     /// Peer links, set once every core has its view of the tree. Links that arrive before that wait in `early_links`.
     peers: Option<PeerLinkDriver>,
     early_links: Vec<PeerLink>,
@@ -132,7 +132,7 @@ impl PipelineDriver {
             milestones,
             identity,
             retired: VecDeque::new(),
-            segments: Vec::new(),
+            segments: VecDeque::new(),
             peers: None,
             early_links: Vec::new(),
             members: None,
@@ -152,7 +152,7 @@ impl PipelineDriver {
     pub fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
         while let Some(written) = ring.next_written() {
             let result = if written.errno == 0 { Ok(()) } else { Err(Errno(written.errno)) };
-            self.pipeline.written(LogWriteId(written.op), result, now);
+            self.on_written(LogWriteId(written.op), result, now);
             self.apply_effects(ring);
         }
         self.publish_to_cores(ring);
@@ -161,6 +161,7 @@ impl PipelineDriver {
     /// Orders the submitted requests and starts the next log write. Runs after this core has read its clients' requests.
     pub fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
         self.reclaim();
+        self.pipeline.set_reserve_in_use(self.disk.is_reserve_in_use());
         self.pipeline.turn(&mut PendingInputs { peers: self.peers.as_mut(), ups: &mut self.ups }, now);
         self.apply_effects(ring);
         self.publish_to_cores(ring);
@@ -184,8 +185,16 @@ impl PipelineDriver {
                 PipelineEffect::Work(task) => self.background.send(task),
                 PipelineEffect::TellAll(order) => self.server.post_all(|| CoreMessage::Order(order.clone())),
                 PipelineEffect::SetAside => {
-                    self.disk.condemn().unwrap_or_else(|error| die(&error));
+                    self.disk.condemn().unwrap_or_else(|error| match &error {
+                        FilesError::Io { error: cause, .. } if cause.raw_os_error().is_some_and(|code| !Errno(code).is_failure()) => {
+                            give_up(&error)
+                        }
+                        _ => die(&error),
+                    });
                     restart("the data files will be quarantined and the data fetched from the other servers");
+                }
+                PipelineEffect::StartAgain if self.pipeline.is_installing() => {
+                    restart("the leader's snapshot does not fit in memory next to the old tree")
                 }
                 PipelineEffect::StartAgain => restart("the log has been repaired"),
                 PipelineEffect::Fatal(failure) => die(&failure),
@@ -194,17 +203,27 @@ impl PipelineDriver {
     }
 
     fn write(&mut self, ring: &mut IoRing, op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer) {
-        let index = slot as usize;
-        if index >= self.segments.len() {
-            self.segments.resize_with(index + 1, || None);
+        match self.segment(slot) {
+            Ok(file) => ring.write(op.0, WriteTarget { file, offset, dsync: true }, frame),
+            Err(errno) => self.on_written(op, Err(errno), self.server.now()),
         }
-        if self.segments[index].is_none() {
-            let opened = self.disk.segment(slot);
-            let failure = |errno| DiskFailure { file: falconer_core::log::segment::file_name(slot), offset, errno };
-            self.segments[index] = Some(opened.unwrap_or_else(|errno| die(&failure(errno))));
+    }
+
+    fn segment(&mut self, slot: u32) -> Result<RawFd, Errno> {
+        if self.segments.back().is_none_or(|(last, _)| *last != slot) {
+            if self.segments.len() == WRITES_MAX {
+                self.segments.pop_front();
+            }
+            self.segments.push_back((slot, self.disk.segment(slot)?));
         }
-        let file = self.segments[index].as_ref().expect("opened above").as_raw_fd();
-        ring.write(op.0, WriteTarget { file, offset, dsync: true }, frame);
+        Ok(self.segments.back().expect("opened above").1.as_raw_fd())
+    }
+
+    fn on_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
+        if let Err(errno) = result {
+            self.disk.on_log_write_error(errno);
+        }
+        self.pipeline.written(op, result, now);
     }
 
     // ---- links
@@ -346,5 +365,5 @@ fn restart(why: &str) -> ! {
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())
         .map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
-    die(&error.unwrap_or_else(|error| error))
+    give_up(&error.unwrap_or_else(|error| error))
 }

@@ -2,7 +2,7 @@
 //!
 //! A file may change while it is read; callers detect that through checksums.
 
-use super::{DataFile, errno};
+use super::{DataFile, errno, role_of};
 use falconer_core::log::disk::{Disk, Errno};
 use falconer_core::log::segment;
 use std::fs::File;
@@ -51,7 +51,7 @@ impl Disk for ReadOnlyDisk {
 
     fn open(&self, name: &str) -> Result<Option<DataFile>, Errno> {
         match File::open(self.full_path(name)) {
-            Ok(file) => Ok(Some(DataFile(file))),
+            Ok(file) => Ok(Some(DataFile(file, role_of(name)))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(errno(error)),
         }

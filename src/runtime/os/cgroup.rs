@@ -1,0 +1,65 @@
+//! Finds the memory limit of this process's control group, in version 1 or 2 of the hierarchy.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Returns the lowest memory limit of this process's cgroup and its ancestors, if there is one.
+pub(crate) fn memory_limit() -> Option<u64> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+}
+
+fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
+    let files = mounts.lines().filter_map(|mount| limit_files(groups, mount)).flatten();
+    // Without a limit, version 2 reports "max" and version 1 a huge number.
+    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+}
+
+/// Returns the files that may hold a limit below `mount`, which is a line of mountinfo.
+fn limit_files(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
+    let (place, file_system) = mount.split_once(" - ")?;
+    let (place, file_system): (Vec<_>, Vec<_>) = (place.split(' ').collect(), file_system.split(' ').collect());
+    let (controller, names): (_, &[&str]) = match file_system[..] {
+        // Above memory.high the kernel throttles the process so hard that it is as good as dead.
+        ["cgroup2", ..] => ("", &["memory.max", "memory.high"]),
+        ["cgroup", _, options] if options.split(',').any(|option| option == "memory") => ("memory", &["memory.limit_in_bytes"]),
+        _ => return None,
+    };
+    let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    let (_, group) = groups.find(|(controllers, _)| controllers.split(',').any(|name| name == controller))?;
+    // A container may have only its own group mounted.
+    let (root, point) = (place.get(3)?, Path::new(place.get(4)?));
+    let dir = point.join(Path::new(group).strip_prefix(root).ok()?);
+    Some(dir.ancestors().take_while(|dir| dir.starts_with(point)).flat_map(|dir| names.iter().map(|name| dir.join(name))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_lowest_limit_in_either_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [
+            ("one/memory.limit_in_bytes", "900"),
+            ("one/pod/memory.limit_in_bytes", "500"),
+            ("one/pod/server/memory.limit_in_bytes", "9223372036854771712"),
+            ("two/pod/memory.max", "700"),
+            ("two/pod/server/memory.max", "max"),
+            ("two/pod/throttled/memory.high", "300"),
+        ];
+        for (name, limit) in files {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{limit}\n")).unwrap();
+        }
+        let at = dir.path().display();
+        let one = |root: &str| format!("30 25 0:26 {root} {at}/one rw shared:9 - cgroup cgroup rw,cpu,memory\n");
+        let two = format!("31 25 0:27 / {at}/two rw - cgroup2 cgroup2 rw\n");
+        assert_eq!(lowest_limit("4:cpu,memory:/pod/server\n0::/\n", &(one("/") + &two)), Some(500));
+        assert_eq!(lowest_limit("4:cpu,memory:/docker/1f\n", &one("/docker/1f")), Some(900));
+        assert_eq!(lowest_limit("0::/pod/server\n", &two), Some(700));
+        assert_eq!(lowest_limit("0::/pod/throttled\n", &two), Some(300));
+        assert_eq!(lowest_limit("0::/\n", &two), None);
+    }
+}

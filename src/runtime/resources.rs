@@ -1,0 +1,293 @@
+//! The resource plan: how a server divides the descriptors, memory and disk space that the system grants it.
+//!
+//! The plan is computed once, at startup. It first sets aside what the server needs for its own work, and gives clients the rest, so that
+//! a shortage rejects a client and does not stop the server.
+//!
+//! ```text
+//! memory ── own work: threads, queues of writes, allocator and kernel overhead
+//!        └─ the rest ── 3/4 the tree
+//!                    └─ 1/4 clients: 1/8 connections, 1/8 sessions, 1/8 partial requests, 2/8 queued bytes, 3/8 watches
+//! ```
+
+use crate::config::{Config, LimitsConfig};
+use crate::os::{memory, sys};
+use crate::placement::ThreadPlacement;
+use crate::probe::RING_LOCKED_BYTES;
+use falconer_core::feed::FeedConfig;
+use falconer_core::sequencer::SequencerQueueLimits;
+use falconer_wire::limits::{FORWARDED_BYTES_MAX, PEER_HANDSHAKES_MAX, PROPOSED_BYTES_MAX, SEGMENT_BYTES};
+use std::fmt;
+
+const MIB: u64 = 1 << 20;
+
+/// Memory of an empty server without its cores.
+const BASE_BYTES: u64 = 24 * MIB;
+/// Memory of one core's rings and buffers.
+const CORE_BYTES: u64 = 6 * MIB;
+/// The fraction of memory that is left for fragmentation, socket buffers and dirty pages.
+const OVERHEAD_DIVISOR: u64 = 16;
+/// Memory of an idle connection, without and with TLS, and of a session without its connection.
+const CONNECTION_BYTES: u64 = 2 << 10;
+const TLS_CONNECTION_BYTES: u64 = 8 << 10;
+const SESSION_BYTES: u64 = 256;
+/// Address space of a thread's stack, and the number of threads besides the two of each core.
+const STACK_BYTES: u64 = 2 * MIB;
+const BASE_THREADS: u64 = 24;
+
+/// Descriptors for standard streams, locks, listeners, the disk reserve and the files of the background threads.
+const BASE_DESCRIPTORS: u64 = 48;
+/// Descriptors of a core's event loop, of its glommio executor, and of the link to one peer.
+const CORE_DESCRIPTORS: u64 = 2;
+const EXECUTOR_DESCRIPTORS: u64 = 8;
+const PEER_DESCRIPTORS: u64 = 3;
+/// Bounds on the connections of each HTTP listener, which gets a sixteenth of the descriptors.
+const HTTP_CONNECTIONS: (u64, u64) = (4, 128);
+/// A server does not start with descriptors for fewer clients.
+const CONNECTIONS_MIN: u64 = 8;
+
+/// Locked memory of a glommio executor's three idle rings.
+const EXECUTOR_LOCKED_BYTES: u64 = 512 << 10;
+/// Executors may take this fraction of the descriptors and of the locked memory, which all processes of the user share.
+const EXECUTOR_DIVISOR: u64 = 4;
+
+/// The disk reserve is this fraction of the file system, up to the size of a log segment.
+const DISK_RESERVE_DIVISOR: u64 = 32;
+
+/// The limits that the system imposes on this process. `u64::MAX` means unlimited.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemLimits {
+    pub descriptors: u64,
+    /// The machine's memory, or the cgroup's limit if that is lower.
+    pub memory_bytes: u64,
+    /// What the process may map in addition to what it has.
+    pub mappable_bytes: u64,
+    pub locked_bytes: u64,
+    pub file_bytes: u64,
+    /// Size of the smaller of the file systems that hold the data and the log; 0 if unknown.
+    pub disk_bytes: u64,
+}
+
+impl SystemLimits {
+    /// Reads the limits. Descriptors are given by the hard limit, to which a server raises its own.
+    pub fn read(config: &Config) -> SystemLimits {
+        let locked = sys::locked_memory().soft;
+        let disks = [&config.data.dir, &config.data.log_dir].into_iter().filter_map(|dir| sys::room(dir).ok());
+        SystemLimits {
+            descriptors: sys::open_files().hard,
+            memory_bytes: Some(memory::total_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX),
+            mappable_bytes: memory::mappable_bytes().unwrap_or(u64::MAX),
+            // glommio checks the limit even if the process is exempt from it.
+            locked_bytes: if sys::may_lock_memory() && locked >= EXECUTOR_LOCKED_BYTES { u64::MAX } else { locked },
+            file_bytes: sys::file_size().soft,
+            disk_bytes: disks.map(|(_, total_bytes)| total_bytes).min().unwrap_or(0),
+        }
+    }
+}
+
+/// A limit under which a server cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum ResourceError {
+    #[error(
+        "the limit on open files is {have}, but this server needs at least {need}: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit"
+    )]
+    Descriptors { have: u64, need: u64 },
+    #[error("the file size limit is {0} KiB, less than a log segment: raise `ulimit -f`, or LimitFSIZE= in the systemd unit")]
+    FileSize(u64),
+    #[error(
+        "the address space limit is {0} MiB too low for this server's threads: raise `ulimit -v` and `ulimit -d`, or lower threads.shards"
+    )]
+    AddressSpace(u64),
+}
+
+/// The limits that a server runs with. They take precedence over the settings that they are derived from.
+#[derive(Clone, Debug)]
+pub struct ResourcePlan {
+    pub system: SystemLimits,
+    /// The memory to divide: the system's limit, or less if address space is short.
+    pub memory_bytes: u64,
+    /// The part of it that the server needs for its own work.
+    pub own_bytes: u64,
+    pub tree_bytes: u64,
+    pub own_descriptors: u64,
+    pub connections: u64,
+    /// 0 for no limit, as in the settings.
+    pub sessions: u64,
+    pub(crate) sessions_per_address: u64,
+    pub(crate) unparsed_bytes: u64,
+    pub(crate) queued_bytes: u64,
+    pub(crate) watch_bytes: u64,
+    /// The change feed's buffer, which is part of `own_bytes`.
+    pub(crate) feed_bytes: u64,
+    pub(crate) write_queues: SequencerQueueLimits,
+    /// Per HTTP listener.
+    pub(crate) http_connections: usize,
+    /// Whether glommio hosts the io_uring event loops. Plain threads need less locked memory and fewer descriptors.
+    pub(crate) has_executors: bool,
+    pub disk_reserve_bytes: u64,
+}
+
+impl ResourcePlan {
+    /// Divides the system's limits for a server with this configuration and these threads.
+    pub fn new(system: SystemLimits, config: &Config, placement: &ThreadPlacement) -> Result<ResourcePlan, ResourceError> {
+        if system.file_bytes < SEGMENT_BYTES as u64 {
+            return Err(ResourceError::FileSize(system.file_bytes >> 10));
+        }
+        let (cores, shards) = (placement.cores().len() as u64, placement.shards as u64);
+        let servers = config.ensemble.as_ref().map_or(1, |ensemble| ensemble.servers.len() as u64);
+
+        let memory_bytes = system.memory_bytes.min(memory_within(system.mappable_bytes, cores)?);
+        let proposed_bytes = (memory_bytes / 32).clamp(MIB, PROPOSED_BYTES_MAX as u64);
+        let waiting_bytes = (memory_bytes / 128).clamp(MIB, FORWARDED_BYTES_MAX as u64);
+        let (feed_bytes, feed_default) = (config.feed.buffer_mb << 20, FeedConfig::default().buffer_bytes as u64);
+        let feed_bytes = if feed_bytes > feed_default { feed_bytes } else { feed_bytes.min(memory_bytes / 32) };
+        // Proposals count twice, because they enter the tree even if it has reached its limit in the meantime.
+        let own_bytes =
+            BASE_BYTES + cores * CORE_BYTES + 2 * proposed_bytes + 2 * waiting_bytes + feed_bytes + memory_bytes / OVERHEAD_DIVISOR;
+        let rest_bytes = memory_bytes.saturating_sub(own_bytes).max(memory_bytes / 4);
+        let eighth = rest_bytes / 4 / 8;
+
+        let has_executors = cores * (EXECUTOR_LOCKED_BYTES + RING_LOCKED_BYTES) <= system.locked_bytes / EXECUTOR_DIVISOR
+            && cores * EXECUTOR_DESCRIPTORS * EXECUTOR_DIVISOR <= system.descriptors / EXECUTOR_DIVISOR;
+        let http_connections = (system.descriptors / 16).clamp(HTTP_CONNECTIONS.0, HTTP_CONNECTIONS.1);
+        // An admin request may open a file as well.
+        let http_descriptors = http_connections * (2 * u64::from(config.admin.enabled) + u64::from(config.metrics.port > 0));
+        let handshakes = if config.ensemble.is_some() { http_connections.min(PEER_HANDSHAKES_MAX as u64) } else { 0 };
+        let core_descriptors = cores * (CORE_DESCRIPTORS + u64::from(has_executors) * EXECUTOR_DESCRIPTORS);
+        let own_descriptors = BASE_DESCRIPTORS + core_descriptors + http_descriptors + (servers - 1) * PEER_DESCRIPTORS + handshakes;
+        if system.descriptors < own_descriptors + CONNECTIONS_MIN {
+            return Err(ResourceError::Descriptors { have: system.descriptors, need: own_descriptors + CONNECTIONS_MIN });
+        }
+        let connections = match config.client.connections_max {
+            0 => (eighth / if config.client.takes_tls() { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES }).max(CONNECTIONS_MIN),
+            configured => u64::from(configured),
+        };
+
+        // A value above the default is deliberate. Any other is an upper bound.
+        let (limits, defaults) = (&config.limits, LimitsConfig::default());
+        let within = |share: u64, of: fn(&LimitsConfig) -> u64| if of(limits) > of(&defaults) { of(limits) } else { of(limits).min(share) };
+        let sessions = within((eighth / SESSION_BYTES).max(CONNECTIONS_MIN), |limits| limits.sessions_max);
+        let address_share = if sessions < limits.sessions_max { (sessions / 2 / servers).max(1) } else { u64::MAX };
+        // Each shard must be able to hold a request or a response of the maximum size while the next one arrives.
+        let frames_bytes = 2 * shards * (config.client.frame_bytes_max as u64 + 1);
+        let waiting_bytes = waiting_bytes as usize;
+        Ok(ResourcePlan {
+            system,
+            memory_bytes,
+            own_bytes,
+            tree_bytes: if limits.tree_bytes_max == 0 { rest_bytes / 4 * 3 } else { limits.tree_bytes_max },
+            own_descriptors,
+            connections: connections.min(system.descriptors - own_descriptors),
+            sessions,
+            sessions_per_address: limits.sessions_per_address_max.min(address_share),
+            unparsed_bytes: within(eighth.max(frames_bytes), |limits| limits.unparsed_bytes_max),
+            queued_bytes: within((2 * eighth).max(frames_bytes), |limits| limits.queued_bytes_max),
+            watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
+            feed_bytes,
+            write_queues: SequencerQueueLimits {
+                proposed_bytes_max: proposed_bytes as usize,
+                forwarded_bytes_max: waiting_bytes,
+                parked_bytes_max: waiting_bytes,
+            },
+            http_connections: http_connections as usize,
+            has_executors,
+            disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR).min(SEGMENT_BYTES as u64),
+        })
+    }
+
+    /// Returns the limit on partial requests, queued requests and responses, and watches together.
+    pub fn client_bytes(&self) -> u64 {
+        self.unparsed_bytes.saturating_add(self.queued_bytes).saturating_add(self.watch_bytes)
+    }
+
+    /// Returns the limit on the old and the new tree together while one replaces the other, which may borrow the clients' share.
+    pub fn peak_bytes(&self) -> u64 {
+        self.memory_bytes.saturating_sub(self.own_bytes).max(self.tree_bytes)
+    }
+
+    /// Returns whether the limits add up to more memory than there is, because of the settings or the number of threads.
+    pub fn is_overcommitted(&self) -> bool {
+        self.own_bytes.saturating_add(self.tree_bytes).saturating_add(self.client_bytes()) > self.memory_bytes
+    }
+}
+
+/// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap and the allocator both keep the addresses
+/// of freed memory, so each may come to hold as many as all memory in use.
+fn memory_within(mappable_bytes: u64, cores: u64) -> Result<u64, ResourceError> {
+    let stack_bytes = (BASE_THREADS + 2 * cores) * STACK_BYTES;
+    match (stack_bytes + 2 * (BASE_BYTES + cores * CORE_BYTES)).saturating_sub(mappable_bytes) {
+        0 => Ok((mappable_bytes - stack_bytes) / 2),
+        missing_bytes => Err(ResourceError::AddressSpace(missing_bytes.div_ceil(MIB))),
+    }
+}
+
+impl fmt::Display for ResourcePlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [memory, own, tree, clients] =
+            [self.memory_bytes, self.own_bytes, self.tree_bytes, self.client_bytes()].map(|bytes| bytes / MIB);
+        write!(
+            f,
+            "{memory} MiB, of which {tree} for the tree, {clients} for client buffers and watches, and {own} for the server's own work"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::os::topology::CpuTopology;
+
+    const AMPLE: SystemLimits = SystemLimits {
+        descriptors: 100_000,
+        memory_bytes: 64 << 30,
+        mappable_bytes: u64::MAX,
+        locked_bytes: u64::MAX,
+        file_bytes: u64::MAX,
+        disk_bytes: 1 << 40,
+    };
+
+    fn plan(system: SystemLimits, edit: impl FnOnce(&mut Config)) -> Result<ResourcePlan, ResourceError> {
+        let mut config = Config::default();
+        config.threads.shards = Some(2);
+        edit(&mut config);
+        ResourcePlan::new(system, &config, &ThreadPlacement::on(&CpuTopology::of_this_machine(), &config.threads, 1))
+    }
+
+    #[test]
+    fn a_large_machine_keeps_the_defaults() {
+        let (plan, defaults) = (plan(AMPLE, |_| ()).unwrap(), LimitsConfig::default());
+        assert_eq!(plan.client_bytes(), defaults.unparsed_bytes_max + defaults.queued_bytes_max + defaults.watch_bytes_max);
+        assert_eq!((plan.sessions, plan.sessions_per_address), (defaults.sessions_max, defaults.sessions_per_address_max));
+        assert!(plan.has_executors && plan.connections > 99_000);
+    }
+
+    #[test]
+    fn the_shares_fit_in_any_memory() {
+        for memory_bytes in (7..20).map(|bits| MIB << bits) {
+            let plan = plan(SystemLimits { memory_bytes, ..AMPLE }, |_| ()).unwrap();
+            assert!(!plan.is_overcommitted() && plan.tree_bytes > memory_bytes / 3, "{plan}");
+            assert!(plan.sessions_per_address <= plan.sessions / 2);
+        }
+    }
+
+    #[test]
+    fn deliberate_settings_are_kept_but_descriptors_always_bind() {
+        let plan = plan(SystemLimits { memory_bytes: 256 * MIB, descriptors: 256, ..AMPLE }, |config| {
+            (config.limits.watch_bytes_max, config.limits.sessions_max, config.client.connections_max) = (3 << 30, 0, 1000);
+        });
+        let plan = plan.unwrap();
+        assert_eq!((plan.watch_bytes, plan.sessions, plan.connections + plan.own_descriptors), (3 << 30, 0, 256));
+        assert!(plan.is_overcommitted());
+    }
+
+    #[test]
+    fn hopeless_limits_are_refused_with_a_remedy() {
+        let cases = [
+            (SystemLimits { descriptors: 32, ..AMPLE }, "ulimit -Hn"),
+            (SystemLimits { file_bytes: MIB, ..AMPLE }, "ulimit -f"),
+            (SystemLimits { mappable_bytes: 50 * MIB, ..AMPLE }, "ulimit -v"),
+        ];
+        for (system, remedy) in cases {
+            assert!(plan(system, |_| ()).unwrap_err().to_string().contains(remedy));
+        }
+    }
+}

@@ -1,0 +1,371 @@
+"""Servers that run out of descriptors, memory, address space, locked memory and disk space. They must reject clients and keep running.
+
+RESOURCES=all adds the slow cases.
+"""
+
+import contextlib
+import fcntl
+import itertools
+import os
+import resource
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import admin_client
+import pytest
+import servers
+import wire
+from kazoo.client import KazooClient
+from kazoo.exceptions import SystemZookeeperError
+from test_disk import take_all_room
+
+pytestmark = pytest.mark.falconer_only("ZooKeeper has no resource plan")
+slow = pytest.mark.skipif(os.environ.get("RESOURCES") != "all", reason="part of .ci/long resources")
+needs_root = pytest.mark.may_skip("needs root, or belongs to .ci/long")
+
+MIB = 1 << 20
+VALUE = os.urandom(500_000)
+SETTINGS = {"tickTime": 2000, "maxClientCnxns": 0, "4lw.commands.whitelist": "*", "admin.enableServer": "false"}
+cgroup_numbers = itertools.count()
+
+
+@contextlib.contextmanager
+def session(server: servers.Server) -> Iterator[KazooClient]:
+    client = KazooClient(server.hosts, timeout=30)
+    client.start(20)
+    try:
+        yield client
+    finally:
+        client.stop()
+        client.close()
+
+
+def metric(server: servers.Server, name: str) -> int:
+    lines = dict(line.split("\t") for line in servers.four_letters(server.port, b"mntr").splitlines())
+    return int(lines[f"zk_falconer_{name}"])
+
+
+def run(*words: object, prefix: tuple[str, ...] = ()) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([*prefix, str(servers.BINARY), *map(str, words)], capture_output=True, text=True, timeout=120, check=False)
+
+
+def accepts(client: KazooClient, path: str, value: bytes = b"") -> bool:
+    try:
+        client.create(path, value)
+    except SystemZookeeperError:
+        return False
+    return True
+
+
+def fill(client: KazooClient, most: int) -> int:
+    """Creates nodes until one is rejected, and returns their number."""
+    count = next((number for number in range(most) if not accepts(client, f"/n{number}", VALUE)), None)
+    assert count is not None, f"all {most} nodes were accepted"
+    return count
+
+
+def with_admin_port() -> dict[str, object]:
+    return {**SETTINGS, "admin.enableServer": "true", "admin.serverPort": servers.free_port()}
+
+
+# ---- descriptors
+
+
+def test_idle_sessions_cannot_take_the_descriptors_of_the_log(make_server):
+    server = make_server({**SETTINGS, "snapCount": 100}, prefix=["prlimit", "--nofile=256"]).start()
+    limit = metric(server, "connections_limit")
+    with session(server) as client, contextlib.ExitStack() as idle:
+        opened = 0
+        for _ in range(300):
+            with contextlib.suppress(wire.Closed, OSError):
+                idle.callback(wire.open_session(server.port, timeout_ms=30_000).close)
+                opened += 1
+        assert 100 < limit < 256 and limit - 3 <= opened < limit
+        for number in range(300):
+            client.create(f"/n{number}")
+        wire.eventually(lambda: list(server.data_dir.glob("snapshot.*")))
+        assert server.alive() and "cannot open" not in server.log()
+
+
+def test_writes_wait_while_no_descriptor_is_free(make_server):
+    server = make_server({**SETTINGS, "snapCount": 100}).start()
+    with session(server) as client:
+        client.create("/node")
+        limits = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (3, limits[1]))
+        # More than one segment holds, and enough transactions for a snapshot.
+        writes = [client.set_async("/node", VALUE) for _ in range(150)]
+        wire.eventually(lambda: "cannot write the log; retrying" in server.log() or not server.alive(), within_s=30)
+        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, limits)
+        assert server.alive(), server.log()
+        assert [write.get(timeout=30).version for write in writes] == list(range(1, 151))
+    assert metric(server, "io_shortages") > 0
+    server.kill()
+    with session(server.start()) as client:
+        assert client.exists("/node").version == 150
+
+
+@pytest.mark.parametrize(("limit", "remedy"), [("--nofile=40", "ulimit -Hn"), ("--fsize=1000000", "ulimit -f")])
+def test_a_hopeless_limit_is_reported_at_startup_and_by_doctor(make_server, limit, remedy):
+    server = make_server(SETTINGS, prefix=["prlimit", limit]).spawn()
+    assert server.wait() == 1 and remedy in server.log()
+    doctor = run("doctor", "--seconds", 0, prefix=("prlimit", limit))
+    assert doctor.returncode == 1 and any(line.startswith("BAD") and remedy in line for line in doctor.stdout.splitlines())
+
+
+# ---- address space and locked memory
+
+
+@pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=[slow, needs_root])])
+def test_limited_address_space(make_server, limit):
+    server = make_server(with_admin_port(), prefix=["prlimit", limit]).start()
+    with session(server) as client:
+        count = fill(client, 1000)
+        assert count > 50
+        client.delete("/n0")
+    backup = server.home / "backup"
+    assert run("backup", backup, "--http", f"http://127.0.0.1:{server.settings['admin.serverPort']}").returncode == 0
+    verified = run("verify", backup, prefix=("prlimit", limit))
+    assert verified.returncode == 0, verified.stderr
+    server.kill()
+    with session(server.start()) as client:
+        assert client.get(f"/n{count - 1}")[0] == VALUE
+
+
+def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server):
+    # Root is exempt from the limit unless it gives up the capability.
+    unprivileged = ["setpriv", "--bounding-set=-ipc_lock"] if os.geteuid() == 0 else []
+    prefix = [*unprivileged, "prlimit", f"--memlock={8 * MIB}"]
+    server = make_server(SETTINGS, flags=["--shards", "16", "--runtime", "uring"], prefix=prefix).start()
+    with session(server) as client:
+        assert client.create("/node") == "/node"
+
+
+# ---- memory
+
+
+@pytest.fixture
+def memory_limit():
+    """A function that creates a cgroup of so many MiB below this process's own, and returns the words that run a command in it."""
+    groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    is_v1 = "memory" in groups
+    parent = Path("/sys/fs/cgroup/memory" + groups["memory"] if is_v1 else "/sys/fs/cgroup" + groups[""])
+    created = []
+
+    def create(mib):
+        group = parent / f"falconer-test-{os.getpid()}-{next(cgroup_numbers)}"
+        try:
+            group.mkdir()
+            created.append(group)
+            (group / ("memory.limit_in_bytes" if is_v1 else "memory.max")).write_text(str(mib * MIB))
+        except OSError as error:
+            pytest.skip(f"cannot create a memory cgroup: {error}")
+        return ["sh", "-c", f'echo $$ > {group}/cgroup.procs && exec "$@"', "sh"]
+
+    def is_removed(group):
+        with contextlib.suppress(OSError):
+            group.rmdir()
+        return not group.exists()
+
+    yield create
+    for group in created:
+        wire.eventually(lambda group=group: is_removed(group))
+
+
+@needs_root
+def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server):
+    server = make_server(SETTINGS, prefix=memory_limit(128)).start()
+    assert metric(server, "memory_limit_bytes") == 128 * MIB
+    with session(server) as client, contextlib.ExitStack() as greedy:
+        count = fill(client, 300)
+        assert count * len(VALUE) > 40 * MIB
+        for number in range(200):
+            with contextlib.suppress(wire.Closed, OSError):
+                connection = wire.open_session(server.port, timeout_ms=30_000)
+                greedy.callback(connection.close)
+                if number % 2:
+                    connection.sock.sendall((1_000_000).to_bytes(4, "big") + bytes(900_000))
+                else:
+                    for _ in range(20):
+                        connection.send(wire.GET_DATA, wire.path_watch("/n0"))
+        assert server.alive(), f"{server.child.returncode}: {server.log()}"
+        for number in range(count // 2):
+            client.delete(f"/n{number}")
+        wire.eventually(lambda: accepts(client, "/later"))
+    assert metric(server, "partial_requests_closed") > 0
+
+
+@slow
+@needs_root
+def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):
+    server = make_server(SETTINGS, flags=["--shards", "1"], prefix=memory_limit(64)).start()
+    limit, opened = metric(server, "sessions_limit"), 0
+    with contextlib.suppress(wire.Closed, OSError):
+        while opened < limit:
+            wire.open_session(server.port, timeout_ms=40_000).close()
+            opened += 1
+    assert opened == limit // 2 and metric(server, "sessions_refused") == 1
+
+
+@pytest.fixture
+def ensemble():
+    three = servers.Ensemble(3, {**SETTINGS, "initLimit": 10, "syncLimit": 5})
+    yield three
+    three.remove()
+
+
+def lead(ensemble: servers.Ensemble, number: int) -> None:
+    """Starts server `number` and the next one, so that the third joins as a follower."""
+    pair = ensemble.servers[number - 1 : number + 1]
+    for server in pair:
+        server.flags += ["--new"]
+        server.spawn()
+    for server in pair:
+        ensemble.wait_until_serving(server)
+
+
+@slow
+@needs_root
+@pytest.mark.time_limit(180)
+def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit, ensemble):
+    small = ensemble.servers[2]
+    small.prefix = memory_limit(128)
+    lead(ensemble, 1)
+    ensemble.wait_until_serving(small.spawn())
+    limit = metric(small, "tree_limit_bytes")
+    small.kill()
+    with session(ensemble.leader()) as client:
+        count = fill(client, 300)
+    assert limit * 0.9 < count * len(VALUE) < limit * 1.1
+    ensemble.wait_until_serving(small.spawn())
+    with session(small) as client:
+        assert client.get(f"/n{count - 1}")[0] == VALUE
+
+
+@slow
+@needs_root
+@pytest.mark.time_limit(240)
+def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(memory_limit, ensemble):
+    small = ensemble.servers[2]
+    small.prefix = memory_limit(256)
+    lead(ensemble, 1)
+    ensemble.wait_until_serving(small.spawn())
+    with session(ensemble.leader()) as client:
+        for number in range(240):
+            client.create(f"/n{number}", VALUE)
+        with session(small):
+            pass
+        small.child.send_signal(signal.SIGSTOP)
+        # More than the log that a leader retains for a lagging follower.
+        for number in range(2400):
+            client.set(f"/n{number % 240}", VALUE)
+        small.child.send_signal(signal.SIGCONT)
+    wire.eventually(lambda: small.log().count(servers.SERVING) == 2 or not small.alive(), within_s=90)
+    assert small.alive() and "does not fit in memory" in small.log(), small.log()
+    with session(small) as client:
+        assert client.exists("/n239").version == 10
+
+
+@needs_root
+@pytest.mark.time_limit(180)
+@pytest.mark.parametrize(("limit_mib", "nodes"), [(128, 60), pytest.param(600, 440, marks=slow)])
+def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_limit, make_server, limit_mib, nodes):
+    server = make_server(with_admin_port(), prefix=memory_limit(limit_mib)).start()
+    url, backup = f"http://127.0.0.1:{server.settings['admin.serverPort']}", server.home / "backup"
+    kept = nodes * 2 // 3
+    with session(server) as client:
+        for number in range(nodes):
+            client.create(f"/n{number}", VALUE)
+        assert run("backup", backup, "--http", url).returncode == 0
+        for number in range(kept, nodes):
+            client.delete(f"/n{number}")
+    restore = run("restore", backup, "--everything", "--yes", "--http", url)
+    assert restore.returncode == 1 and "lack the memory" in restore.stderr, restore.stderr + server.log()
+    assert "restore rejected" in server.log()
+    server.kill()
+    with session(server.start()) as client:
+        assert len(client.get_children("/")) == kept + 1
+        for number in range(kept):
+            client.delete(f"/n{number}")
+        # The staged parts go with the session of the rejected restore.
+        wire.eventually(lambda: metric(server, "part_tree_memory_part_bytes") < 5 * MIB, within_s=60)
+    restore = run("restore", backup, "--everything", "--yes", "--http", url)
+    assert restore.returncode == 0, restore.stderr + server.log()
+    with session(server) as client:
+        assert len(client.get_children("/")) == nodes + 1
+
+
+# ---- disk space
+
+
+@pytest.fixture(params=["btrfs", pytest.param("ext4", marks=slow)])
+def volume(request):
+    """A file system of 1 GiB on a loop device."""
+    if os.geteuid() != 0 or not shutil.which(f"mkfs.{request.param}"):
+        pytest.skip(f"needs root and mkfs.{request.param}")
+    home = servers.fresh_dir()
+    image, point = home / "image", home / "mount"
+    point.mkdir()
+    with image.open("wb") as file:
+        file.truncate(1024 * MIB)
+    subprocess.run([f"mkfs.{request.param}", "-q", *(["-m", "0"] if request.param == "ext4" else []), image], check=True)
+    mounted = subprocess.run(["mount", "-o", "loop", image, point], capture_output=True, text=True, check=False)
+    if mounted.returncode == 0:
+        yield point
+        subprocess.run(["umount", "-l", point], check=True)
+    shutil.rmtree(home)
+    if mounted.returncode != 0:
+        pytest.skip(f"cannot mount: {mounted.stderr.strip()}")
+
+
+@slow
+@needs_root
+@pytest.mark.time_limit(180)
+def test_an_operator_connects_and_deletes_on_a_full_disk(volume, make_server):
+    server = make_server(SETTINGS, data_dir=volume / "data").start()
+    with session(server) as client:
+        for number in range(20):
+            client.create(f"/old{number}", VALUE)
+        wire.eventually(lambda: (volume / "data" / "log.0003").exists())
+        ballast = take_all_room(volume)
+        count = fill(client, 1000)
+    assert metric(server, "disk_reserve_in_use") == 1
+    with session(server) as operator:
+        operator.delete("/old0")
+        several = operator.transaction()
+        for number in range(1, 10):
+            several.delete(f"/old{number}")
+        assert several.commit() == [True] * 9
+        assert not accepts(operator, "/more")
+    server.kill()
+    with session(server.start()) as operator:
+        operator.delete("/old10")
+        assert len(operator.get_children("/")) == 1 + 9 + count
+        ballast.unlink()
+        wire.eventually(lambda: accepts(operator, "/more"), within_s=60, every_s=0.2)
+    assert metric(server, "disk_reserve_in_use") == 0
+
+
+# ---- recovery
+
+
+def test_the_liveness_probe_is_answered_during_recovery(make_server):
+    server = make_server(with_admin_port()).start()
+    assert server.terminate()[0] == 0
+
+    def status(path):
+        with contextlib.suppress(OSError):
+            return admin_client.request(server, "GET", path).status
+
+    # A lease blocks the server's open of the log, and signals its holder.
+    before = signal.signal(signal.SIGIO, signal.SIG_IGN)
+    with (server.data_dir / "log.0000").open("rb") as log:
+        fcntl.fcntl(log, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        server.spawn()
+        wire.eventually(lambda: status("/livez") == 200)
+        assert (status("/readyz"), status("/metrics"), server.serves()) == (503, 503, False)
+    signal.signal(signal.SIGIO, before)
+    admin_client.wait_until_ready(server)
