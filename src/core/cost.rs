@@ -139,7 +139,8 @@ pub fn nodes_of_steps(state: &TreeView, batch: &Batch) -> u64 {
         ArchivedOp::CloseSession => weight_owned(state, txn.session.to_native()),
         _ => 0,
     };
-    batch.txns().map(of_txn).sum()
+    // Copying and hashing a MiB of a large node takes as long as changing a thousand nodes.
+    batch.txns().map(of_txn).sum::<u64>() + (batch.bytes().len() >> 20) as u64 * 1000
 }
 
 /// Returns the total [`path::weight`] of the session's ephemeral nodes.

@@ -20,7 +20,7 @@ use crate::zookeeper::packet::{self, ZkLearnerPacket};
 use crate::zookeeper::{self, password};
 use falconer_wire::code::Code;
 use falconer_wire::jute::JuteReader;
-use falconer_wire::limits::FRAME_BYTES_CEILING;
+use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
 use falconer_wire::zxid::Zxid;
@@ -371,7 +371,7 @@ impl ZkLearners {
                 (Ok(Request::Multi(ops)), _) if ops.iter().any(|op| matches!(op, Request::Extension(_))) => {
                     self.refuse(id, session, cxid, Code::UNIMPLEMENTED);
                 }
-                (Ok(_), Some(ids)) if record.len() <= FRAME_BYTES_CEILING => {
+                (Ok(_), Some(ids)) if record.len() <= FRAME_BYTES_BASIC_MAX => {
                     let is_news = self.links.get_mut(&id).is_some_and(|link| link.update_identities(session, ids.encoded()));
                     self.submit(id, wanted, opcode, session, None, Some(ids.encoded()).filter(|_| is_news), record);
                 }

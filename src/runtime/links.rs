@@ -143,7 +143,7 @@ impl ConnectorState {
             has_history,
             incarnation: self.incarnation,
             uses: version,
-            reads: version::LINK_EXTENSIONS,
+            reads: version::LARGE_TRANSACTIONS,
         }
     }
 

@@ -18,8 +18,9 @@ use falconer_core::shard::bounds::ShardLimits;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::ZabConfig;
 use falconer_wire::limits::SEGMENT_BYTES;
-use falconer_wire::limits::{READ_WORK_MAX, TURN_WORK_MAX};
+use falconer_wire::limits::{FRAME_BYTES_BASIC_MAX, READ_WORK_MAX, TURN_WORK_MAX};
 use falconer_wire::members::Members;
+use falconer_wire::version;
 
 /// Bounds of the interval at which session activity and expiry are handled. Within them it is an eighth of the tick time.
 const TICK_MS: std::ops::RangeInclusive<u64> = 10..=250;
@@ -82,6 +83,7 @@ fn zab_config(config: &Config, members: &MembersConfig, seed: u64) -> ZabConfig 
     let (ensemble, ensemble_since) = members.at_start(config.server.id);
     let may_be_stale = |list: &Members| members.may_change || list.servers().len() == 1;
     ZabConfig {
+        version: if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX { version::LARGE_TRANSACTIONS } else { version::NEWEST },
         ensemble_since,
         election_timeout_ms: replication.election_timeout_ms,
         heartbeat_ms: replication.heartbeat_ms,
@@ -141,7 +143,9 @@ fn has_local_sessions(config: &Config) -> bool {
 
 /// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
 fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLimits {
-    let limits = &config.limits;
+    let (limits, frame_bytes) = (&config.limits, config.client.frame_bytes_max);
+    // A shard's share must hold one large node, if the server's total does.
+    let share = |total: u64| (total as usize / shards).max((frame_bytes + frame_bytes / 8).min(total as usize));
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
         set_watches_bytes_max: limits.set_watches_bytes_max as usize,
@@ -150,8 +154,8 @@ fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLim
         output_bytes_max: limits.output_bytes_max as usize,
         event_bytes_max: limits.event_bytes_max as usize,
         identities_bytes_max: limits.identities_bytes_max as usize,
-        unparsed_bytes_max: plan.unparsed_bytes as usize / shards,
-        queued_bytes_max: plan.queued_bytes as usize / shards,
+        unparsed_bytes_max: share(plan.unparsed_bytes),
+        queued_bytes_max: share(plan.queued_bytes),
         watches_per_connection_max: limits.watches_per_connection_max as usize,
         watch_bytes_per_connection_max: limits.watch_bytes_per_connection_max as usize,
         watches_max: limits.watches_per_shard_max as usize,

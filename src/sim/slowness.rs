@@ -57,10 +57,6 @@ impl SimPlan {
         self.story == Some(Scenario::LastingSlowness)
     }
 
-    pub(crate) fn has_large_writes(&self) -> bool {
-        self.faults.iter().any(|(_, fault)| matches!(fault, SimFault::LargeWrite { .. }))
-    }
-
     /// Adds a period of limited bandwidth to some runs with random faults, and large values to some of those.
     pub(crate) fn roll_slow_network(&mut self, dice: &mut SimRng) {
         if self.story.is_some() || !dice.chance(25) {

@@ -42,8 +42,6 @@ mod shortage;
 mod slowness;
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// The segment size of runs with values up to the frame limit.
-const LARGE_SEGMENT_BYTES: u64 = 2 << 20;
 /// Upper bound on the size of a simulated client's request.
 const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// Time within which a healed ensemble must converge.
@@ -273,7 +271,7 @@ impl World {
         machine.formats += 1;
         let identity = u128::from(self.plan.seed) << 32 | u128::from(server) << 8 | u128::from(machine.formats);
         let member = machine.list.is_none() && !machine.is_off;
-        let (incarnation, segment_bytes) = (identity, if self.plan.has_large_writes() { LARGE_SEGMENT_BYTES } else { SEGMENT_BYTES });
+        let (incarnation, segment_bytes) = (identity, SEGMENT_BYTES);
         // An operator never sets the bootstrap flag on a replacement disk.
         let founds = self.plan.founded && machine.formats == 1;
         let format =

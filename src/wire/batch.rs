@@ -199,6 +199,7 @@ impl BatchBuilder {
             if !self.is_empty() || self.buf.len() > TXN_BYTES_MAX {
                 return Err(BatchFull);
             }
+            let bytes_min = if let Op::Change(change) = &txn.op { change.archived_bytes() } else { bytes_min };
             let bytes = if bytes_min > self.buf.len() { bytes_min + bytes_min / 8 } else { self.buf.len() * 4 };
             self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
         }

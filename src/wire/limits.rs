@@ -8,8 +8,10 @@ pub const BLOCK_BYTES: usize = 4096;
 
 /// Default maximum size of a client frame: ZooKeeper's `jute.maxbuffer`, 0xfffff.
 pub const FRAME_BYTES_MAX: usize = 0xfffff;
-/// Largest accepted value of `jute.maxbuffer`.
-pub const FRAME_BYTES_CEILING: usize = 8 << 20;
+/// Largest accepted value of `jute.maxbuffer`: a node of 64 MiB with its path and ACL.
+pub const FRAME_BYTES_CEILING: usize = 65 << 20;
+/// Maximum size of a client frame until the ensemble uses `version::LARGE_TRANSACTIONS`.
+pub const FRAME_BYTES_BASIC_MAX: usize = 8 << 20;
 /// Maximum frame size before a session exists. A `ConnectRequest` is 45 bytes.
 pub const HANDSHAKE_BYTES_MAX: usize = 4096;
 /// Time after which a connection without a session is closed, as in ZooKeeper (`zookeeper.nio.sessionlessCnxnTimeout`).
@@ -20,10 +22,12 @@ pub const SET_WATCHES_BYTES_MAX: usize = 16 << 20;
 /// Size of a pooled batch buffer, including the local header.
 pub const BATCH_BYTES_POOLED: usize = 256 << 10;
 /// Maximum transaction size. A transaction too large for a pooled buffer gets a batch of its own.
-pub const TXN_BYTES_MAX: usize = 12 << 20;
+pub const TXN_BYTES_MAX: usize = FRAME_BYTES_CEILING + TXN_GROWTH_BYTES_MAX;
+/// How much a transaction may exceed its request, or [`FRAME_BYTES_BASIC_MAX`] if that is more. Release 0.1.0 reads up to their sum.
+pub const TXN_GROWTH_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of transactions in a batch.
 pub const BATCH_TXNS_MAX: usize = 8192;
-/// Size of a log segment.
+/// Size of a log segment. A larger batch extends its segment.
 pub const SEGMENT_BYTES: usize = 64 << 20;
 
 /// Maximum number of requests per connection that wait for a transaction.
@@ -123,7 +127,7 @@ pub const PEER_WINDOW_BYTES: usize = 8 << 20;
 /// Bytes of batches read from the log at a time for a lagging peer.
 pub const FEED_BYTES: usize = 1 << 20;
 /// Bytes queued for a peer above which its link is closed.
-pub const PEER_QUEUE_BYTES_MAX: usize = 64 << 20;
+pub const PEER_QUEUE_BYTES_MAX: usize = 96 << 20;
 /// Bytes read from a peer link in addition to those that already have a destination buffer.
 pub const PEER_READ_AHEAD_BYTES: usize = 16 << 10;
 /// Size of one read from a TLS peer link.
@@ -133,10 +137,10 @@ pub const PEER_HANDSHAKES_MAX: usize = 64;
 /// Maximum number of peer handshakes in flight from one address.
 pub const PEER_HANDSHAKES_PER_ADDRESS_MAX: usize = 8;
 
-const _: () = assert!(FRAME_BYTES_MAX < FRAME_BYTES_CEILING);
+const _: () = assert!(FRAME_BYTES_MAX < FRAME_BYTES_BASIC_MAX && FRAME_BYTES_BASIC_MAX < FRAME_BYTES_CEILING);
 // A peer's queue must hold its window, one more batch, one read from the log and the requests forwarded to it.
 const _: () = assert!(PEER_WINDOW_BYTES + PEER_FRAME_BYTES_MAX + FEED_BYTES + PARKED_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_CEILING + ACL_BYTES_MAX + (1 << 20) < TXN_BYTES_MAX);
-const _: () = assert!(TXN_BYTES_MAX + 2 * BLOCK_BYTES < SEGMENT_BYTES / 4);
+const _: () = assert!(FRAME_BYTES_BASIC_MAX + TXN_GROWTH_BYTES_MAX + 2 * BLOCK_BYTES < SEGMENT_BYTES / 4);
 const _: () = assert!(BATCH_BYTES_POOLED.is_multiple_of(BLOCK_BYTES) && SEGMENT_BYTES.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(COMMIT_RING_SLOTS.is_power_of_two() && DOWN_RING_SLOTS.is_power_of_two() && SUBMIT_RING_BYTES.is_power_of_two());

@@ -656,6 +656,11 @@ pub struct MultiOps<'a> {
 }
 
 impl<'a> MultiOps<'a> {
+    /// Returns the encoded size of the operations.
+    pub fn encoded_bytes(&self) -> usize {
+        self.raw.len()
+    }
+
     fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);

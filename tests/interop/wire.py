@@ -215,7 +215,7 @@ class Connection:
     def receive(self, count):
         while len(self.input) < count:
             try:
-                chunk = self.sock.recv(262144)
+                chunk = self.sock.recv(max(262144, count - len(self.input)))
             except ConnectionError as error:
                 raise Closed(str(error)) from None
             if not chunk:

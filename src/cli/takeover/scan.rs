@@ -44,8 +44,11 @@ pub fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
     }
     let ((bytes, path), max) = (largest, new.client.frame_bytes_max);
     if bytes > max {
-        let remedy =
-            if bytes > FRAME_BYTES_CEILING { "split its data".into() } else { remedy("jute.maxbuffer", bytes.next_power_of_two()) };
+        let remedy = if bytes > FRAME_BYTES_CEILING {
+            "split its data".into()
+        } else {
+            remedy("jute.maxbuffer", bytes.next_power_of_two().min(FRAME_BYTES_CEILING))
+        };
         problems.push(format!("writing {path} takes a request of {bytes} bytes, and the new servers accept only {max}: {remedy}"));
     }
     let placement = ThreadPlacement::of(&CpuTopology::of_this_machine(), new);

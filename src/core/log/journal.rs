@@ -173,7 +173,7 @@ impl Journal {
         self.space.superblock()
     }
 
-    /// Returns the size of the largest frame that fits in a segment.
+    /// Returns the size of the largest frame that does not extend its segment.
     pub fn frame_bytes_max(&self) -> u64 {
         self.space.segment_bytes() - 2 * BLOCK
     }
@@ -210,9 +210,10 @@ impl Journal {
         free && (self.space.available() > 0 || self.fits(self.frame_bytes_max()))
     }
 
-    /// Returns whether a frame, followed by a durability mark, fits in the current segment.
+    /// Returns whether a frame, followed by a durability mark, fits in the current segment. Any frame fits in an empty one,
+    /// whose file it may extend.
     fn fits(&self, frame_bytes: u64) -> bool {
-        self.space.current().is_some() && self.end + frame_bytes + BLOCK <= self.space.segment_bytes()
+        self.space.current().is_some() && (self.end == FIRST_FRAME || self.end + frame_bytes + BLOCK <= self.space.segment_bytes())
     }
 
     /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
@@ -235,12 +236,10 @@ impl Journal {
     /// Starts a write of `first` and any batches queued after it. Grouping lets a lagging server with a slow disk catch up. `next` receives
     /// the remaining byte budget and returns the next batch if its frame fits.
     ///
-    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`], and the first frame must not
-    /// exceed [`Journal::frame_bytes_max`].
+    /// Call only when [`Journal::ready`]. The batches must be consecutive and follow [`Journal::appended`].
     pub fn append(&mut self, first: Batch, mut next: impl FnMut(u64) -> Option<Batch>, out: &mut Vec<JournalEffect>) -> Vec<Arc<Batch>> {
         assert!(self.ready(), "append called while the journal is not ready");
         let frame_bytes = first.frame().len() as u64;
-        assert!(frame_bytes <= self.frame_bytes_max(), "the batch is too large for a segment");
         let rotates = !self.fits(frame_bytes);
         let segment = if rotates { self.rotate() } else { *self.space.current().expect("the frame fits in the current segment") };
         let (start, mut end, mut batches, mut batch) = (self.end, self.end, Vec::new(), Some(first));
@@ -248,7 +247,7 @@ impl Journal {
             let one = self.stamp(one, &segment, start, end);
             end += one.frame().len() as u64;
             batches.push(one);
-            let in_segment = self.space.segment_bytes() - BLOCK - end;
+            let in_segment = (self.space.segment_bytes() - BLOCK).saturating_sub(end);
             batch = next(in_segment.min((start + self.config.write_bytes_max).saturating_sub(end)));
         }
         self.unmarked_since_ms = None;
@@ -288,7 +287,8 @@ impl Journal {
         if offset > 0 {
             assert_eq!(offset, self.end);
             self.end += frame.bytes().len() as u64;
-            assert!(self.end <= self.space.segment_bytes());
+            let may_extend = offset == FIRST_FRAME || matches!(kind, LogWriteKind::Mark);
+            assert!(self.end <= self.space.segment_bytes() || may_extend, "only a segment's first frame and its mark extend the file");
         }
         self.in_flight =
             Some(LogWriteInFlight { op, kind, slot: segment.slot, offset, void: false, frame: frame.clone(), repeat_at_ms: None });

@@ -41,12 +41,14 @@ pub(super) struct SegmentReader<'d, D: Disk> {
 }
 
 impl<'d, D: Disk> SegmentReader<'d, D> {
-    /// Opens a segment. Returns `None` if the file is missing or is not `bytes` long.
+    /// Opens a segment. Returns `None` if the file is missing or shorter than `bytes`. An oversized frame may have extended it.
     pub fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
         let Some(file) = disk.open(&file_name(slot))? else { return Ok(None) };
-        if disk.len(&file)? != bytes {
+        let file_bytes = disk.len(&file)?;
+        if file_bytes < bytes {
             return Ok(None);
         }
+        let bytes = file_bytes - file_bytes % BLOCK;
         let buf = AlignedBuf::with_capacity(READ_BYTES.min(bytes as usize));
         Ok(Some(SegmentReader { disk, file, bytes, buf, start: 0, filled: 0 }))
     }
@@ -223,6 +225,10 @@ impl SegmentScan {
             return Ok(Err(ScanEnd::Stale));
         }
         if self.offset + local.frame_bytes() > reader.bytes() {
+            // The write that extends the file may have been interrupted.
+            if self.offset == FIRST_FRAME {
+                return Ok(Err(ScanEnd::Torn));
+            }
             return Err(self.fault(ScanFaultKind::Inconsistent("a frame is longer than its segment")));
         }
         let frame = reader.view(self.offset, local.frame_bytes() as usize)?;

@@ -12,7 +12,7 @@ use super::disk::{Disk, Errno};
 use crc32c::{crc32c, crc32c_append};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, LOCAL_HEADER_BYTES, LogPosition};
-use falconer_wire::limits::{BLOCK_BYTES, SEGMENT_BYTES, TXN_BYTES_MAX};
+use falconer_wire::limits::{BLOCK_BYTES, FRAME_BYTES_BASIC_MAX, SEGMENT_BYTES, TXN_GROWTH_BYTES_MAX};
 use falconer_wire::zxid::Zxid;
 use std::ops::Range;
 
@@ -20,9 +20,9 @@ use std::ops::Range;
 pub const FIRST_FRAME: u64 = BLOCK_BYTES as u64;
 /// The smallest usable segment: a header, a frame, a durability mark and one more frame.
 pub const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
-/// The smallest segment that a server may use. It holds the largest transaction, the header and a durability mark.
+/// The smallest segment that a server may use. It holds the largest transaction of release 0.1.0, the header and a durability mark.
 pub const SEGMENT_BYTES_SERVING_MIN: u64 = 16 << 20;
-const _: () = assert!((TXN_BYTES_MAX + 4 * BLOCK_BYTES) as u64 <= SEGMENT_BYTES_SERVING_MIN);
+const _: () = assert!((FRAME_BYTES_BASIC_MAX + TXN_GROWTH_BYTES_MAX + 4 * BLOCK_BYTES) as u64 <= SEGMENT_BYTES_SERVING_MIN);
 const _: () = assert!(SEGMENT_BYTES as u64 >= SEGMENT_BYTES_SERVING_MIN);
 /// Maximum number of slots. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;

@@ -164,7 +164,7 @@ impl Superblock {
             return Ok(None);
         }
         let written = u32::from_le_bytes(get(block, 8));
-        let known = u16::try_from(written).ok().filter(|known| (version::OLDEST..=version::NEWEST).contains(known));
+        let known = u16::try_from(written).ok().filter(|known| *known >= version::OLDEST && version::usable_up_to(*known) == *known);
         let version = known.ok_or(SuperblockError::Version(written))?;
         let snapshot = (u32::from_le_bytes(get(block, 116)) != 0).then(|| SnapshotPointer {
             position: LogPosition { zxid: Zxid(u64::from_le_bytes(get(block, 120))), chain: u128::from_le_bytes(get(block, 128)) },

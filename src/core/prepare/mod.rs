@@ -16,7 +16,7 @@ use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
 use crate::tree::{AclId, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, REMOVE_NODES_MAX, TXN_BYTES_MAX};
+use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, REMOVE_NODES_MAX, TXN_GROWTH_BYTES_MAX};
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
@@ -42,8 +42,8 @@ pub struct PrepareConfig {
 /// The largest counter used as a sequence suffix. Above it, sequential creates are rejected.
 const SEQUENCE_MAX: u32 = i32::MAX as u32;
 
-/// Size limit for the changes of one multi. The rest of a transaction is reserved for its own fields.
-const MULTI_BYTES_MAX: usize = TXN_BYTES_MAX - (64 << 10);
+/// How much the changes of a multi may exceed its request. The rest of a transaction is reserved for its own fields.
+const MULTI_GROWTH_BYTES_MAX: usize = TXN_GROWTH_BYTES_MAX - (64 << 10);
 
 /// Minimum interval between warnings about writes that exceed a limit, over all limits.
 const WARN_EVERY_MS: i64 = 1000;
@@ -525,7 +525,7 @@ impl Preparer {
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
         let mut codes = Vec::with_capacity(ops.count);
-        let mut bytes = 0;
+        let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(FRAME_BYTES_BASIC_MAX) + MULTI_GROWTH_BYTES_MAX);
         for request in ops.iter() {
             if codes.last().is_some_and(|&c| c != Code::OK) {
                 codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
@@ -537,11 +537,11 @@ impl Preparer {
                     self.weight_removed += change.weight_removed();
                     planned.push(change);
                     // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
-                    if bytes > MULTI_BYTES_MAX {
+                    if bytes > bytes_max {
                         self.warn(asker, "multi rejected: exceeds the maximum transaction size");
                     }
                     codes.push(match () {
-                        _ if bytes > MULTI_BYTES_MAX => Code::BAD_ARGUMENTS,
+                        _ if bytes > bytes_max => Code::BAD_ARGUMENTS,
                         _ if self.weight_removed > REMOVE_NODES_MAX => Code::NOT_EMPTY,
                         _ => Code::OK,
                     });

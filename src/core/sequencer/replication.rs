@@ -453,6 +453,9 @@ impl Sequencer {
     }
 
     fn on_role_change(&mut self, change: RoleChange, now_ms: u64) {
+        if change != RoleChange::Lost && self.zab.version() >= falconer_wire::version::LARGE_TRANSACTIONS {
+            self.send_to_shards(FromSequencer::LargeRequests);
+        }
         match change {
             RoleChange::Lead { epoch } => {
                 self.begin_epoch(epoch);

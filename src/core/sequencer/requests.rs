@@ -96,6 +96,10 @@ impl Sequencer {
         if let Some(ids) = submit.ids {
             self.record_identities(origin, submit, ids, state);
         }
+        // The sender may have promised a newer version to a candidate that lost.
+        if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX && self.zab.version() < version::LARGE_TRANSACTIONS {
+            return self.respond(origin, SequencerResponse::Refused { code: Code::BAD_ARGUMENTS });
+        }
         if (self.zab.lacks_room() || self.memory.is_full()) && grows(submit) {
             return self.respond(origin, SequencerResponse::Refused { code: Code::SYSTEM_ERROR });
         }

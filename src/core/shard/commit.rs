@@ -218,6 +218,7 @@ impl Shard {
         match message {
             FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
             FromSequencer::Quorum { is_lost } => self.on_quorum_change(is_lost),
+            FromSequencer::LargeRequests => self.allow_large_requests(),
             FromSequencer::Left { session, ended, asker } => self.detach_session(session, ended, asker),
             // The leader has rejected a delivery mark.
             FromSequencer::Answer { conn, sequence: Origin::NO_REQUEST, what, .. } => match what {

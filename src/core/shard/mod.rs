@@ -65,6 +65,8 @@ use std::sync::Arc;
 /// Serves the client connections of one core.
 pub struct Shard {
     config: Arc<ShardConfig>,
+    /// The configured request size. `config` has a lower one until the ensemble's version allows it.
+    configured_frame_bytes: usize,
     /// The tree as of the last batch, or of a point within the batch being applied.
     state: Arc<TreeView>,
     /// The last transaction applied.
@@ -104,8 +106,11 @@ pub struct Shard {
 }
 
 impl Shard {
-    pub fn new(config: ShardConfig, state: Arc<TreeView>) -> Shard {
+    pub fn new(mut config: ShardConfig, state: Arc<TreeView>) -> Shard {
+        let configured_frame_bytes = config.bounds.frame_bytes_max;
+        config.bounds.frame_bytes_max = configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
         Shard {
+            configured_frame_bytes,
             applied: state.applied(),
             state,
             iteration: 0,
@@ -139,6 +144,10 @@ impl Shard {
             shutdown: None,
             config: Arc::new(config),
         }
+    }
+
+    fn allow_large_requests(&mut self) {
+        Arc::make_mut(&mut self.config).bounds.frame_bytes_max = self.configured_frame_bytes;
     }
 
     /// Starts a loop iteration at the monotonic time `now_us`.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct ZabConfig {
     pub server: u16,
-    /// The newest protocol version that this server supports.
+    /// The newest protocol version that this server moves the ensemble to as its leader.
     pub version: u16,
     /// The last membership known to be committed, or else the static configuration.
     pub ensemble: Ensemble,

@@ -513,7 +513,7 @@ impl Zab {
     /// Handles a candidate's vote request or a leader's invitation.
     pub(super) fn on_new_epoch(&mut self, peer: u16, call: EpochCall) {
         let EpochCall { epoch, term, cluster, last, members, version } = call;
-        if version > self.config.version {
+        if !self.supports(version) {
             return self.disconnect(peer, "epoch uses an unsupported protocol version");
         }
         if matches!(&self.role, ZabRole::Follower(f) if f.epoch == epoch && f.leader == peer) {

@@ -4,6 +4,7 @@
 
 use super::positions::Positions;
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -108,8 +109,10 @@ impl LogState {
 
     pub fn append(&mut self, batch: Arc<Batch>, now_ms: u64) {
         self.positions.push(batch.position());
-        self.unsynced.push_back((batch.position().zxid, now_ms, batch.frame().len()));
-        self.unsynced_bytes += batch.frame().len();
+        // One large node must not look like a disk that lags.
+        let bytes = batch.frame().len().min(FRAME_BYTES_BASIC_MAX);
+        self.unsynced.push_back((batch.position().zxid, now_ms, bytes));
+        self.unsynced_bytes += bytes;
         self.recent.push_back(batch);
     }
 

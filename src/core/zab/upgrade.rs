@@ -3,7 +3,7 @@
 //! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
 
 use super::{Zab, ZabRole};
-use falconer_wire::mutant;
+use falconer_wire::{mutant, version};
 
 impl Zab {
     /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
@@ -18,7 +18,13 @@ impl Zab {
         let common =
             self.voters.servers().filter(|server| !first || *server == self.me()).chain(self.outbox.peers()).map(reads).min().unwrap_or(0);
         let common = if mutant!(NewVersionTooEarly) { self.config.version } else { common.min(self.config.version) };
-        common.max(self.disk.promise().version)
+        version::usable_up_to(common).max(self.disk.promise().version)
+    }
+
+    /// Whether this server can follow an epoch of `version`, even if it would not move to that version as the leader.
+    pub(super) fn supports(&self, version: u16) -> bool {
+        let newest = if self.config.version >= version::NEWEST { version::LARGE_TRANSACTIONS } else { self.config.version };
+        version <= newest && version::usable_up_to(version) == version
     }
 
     /// Renews the leader's epoch once every server supports a newer version.

@@ -189,7 +189,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "client.frame_bytes_max",
         "jute.maxbuffer",
-        "Maximum size of a request in bytes, which also limits the data of a node. A larger request closes the connection.",
+        "Maximum size of a request in bytes, which also limits the data of a node. A larger request closes the connection. Above 8 MiB the data moves to format version 4, which release 0.1.0 cannot read.",
         (1024, FRAME_BYTES_CEILING as u64),
         |c, n| c.client.frame_bytes_max = n as usize,
         |c| c.client.frame_bytes_max as u64,

@@ -4,6 +4,7 @@ mod corruption;
 mod crash;
 mod feed;
 mod follower;
+mod growth;
 mod repair;
 mod replication;
 mod space;

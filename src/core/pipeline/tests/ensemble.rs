@@ -120,7 +120,10 @@ impl Trio {
             SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
             SequencerEffect::Down { message: FromSequencer::Route { number, .. }, .. } => *route = number,
             SequencerEffect::Down { message: FromSequencer::Answer { conn, what, .. }, .. } => answers.push((conn, what)),
-            SequencerEffect::Down { message: FromSequencer::Left { .. } | FromSequencer::Quorum { .. }, .. } => {}
+            SequencerEffect::Down {
+                message: FromSequencer::Left { .. } | FromSequencer::Quorum { .. } | FromSequencer::LargeRequests,
+                ..
+            } => {}
             SequencerEffect::Replication(ZabEffect::Promise(promise)) => node.promised(promise, self.now_ms),
             SequencerEffect::Replication(ZabEffect::Send { peer, message }) if ![id, peer].contains(&self.cut) => {
                 let TrioServer { node, state, .. } = self.members.get_mut(&peer).unwrap();

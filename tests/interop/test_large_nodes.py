@@ -1,0 +1,108 @@
+"""Nodes above 8 MiB, which need a raised jute.maxbuffer and format version 4."""
+
+import os
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import pytest
+import servers
+import wire
+from kazoo.client import KazooState
+from kazoo.exceptions import BadArgumentsError, ConnectionLoss
+from sessions import end, kazoo_client
+
+MIB = 1 << 20
+SETTINGS = {**servers.QUICK, "tickTime": 2000, "jute.maxbuffer": 65 * MIB}
+
+
+def pattern(size):
+    return (os.urandom(4099) * (size // 4099 + 1))[:size]
+
+
+def test_a_node_of_64_mib_is_written_and_survives_a_crash(make_server):
+    server, data = make_server(SETTINGS).start(), pattern(64 * MIB)
+    client = wire.open_session(server.port, timeout_ms=40_000)
+    client.create("/large", data)
+    client.create("/after", b"small")
+    server.kill()
+    client = wire.open_session(server.start().port, timeout_ms=40_000)
+    assert client.get_data("/large")[0] == data and client.get_data("/after")[0] == b"small"
+    if not servers.ORACLE:
+        server.terminate()
+        subprocess.run([servers.BINARY, "verify", server.data_dir], check=True, capture_output=True)
+
+
+def test_a_multi_may_be_as_large_as_the_limit(make_server):
+    client, data = kazoo_client(make_server(SETTINGS).start(), timeout_s=40), pattern(7 * MIB)
+    multi = client.transaction()
+    for path in ("/a", "/b"):
+        multi.create(path, data)
+    assert multi.commit() == ["/a", "/b"] and client.get("/b")[0] == data
+    end(client)
+
+
+@pytest.mark.skipif(os.environ.get("SLOWNESS") != "all", reason="set SLOWNESS=all")
+@pytest.mark.may_skip("belongs to .ci/long")
+@pytest.mark.time_limit(180)
+def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
+    ensemble, data = servers.Ensemble(3, SETTINGS, apache=servers.ORACLE), pattern(64 * MIB)
+    try:
+        leader = ensemble.start().leader()
+        follower, late = (server for server in ensemble.servers if server is not leader)
+        bystander, waits, stop = kazoo_client(leader), [], threading.Event()
+        epoch = bystander.set("/", b"").mzxid >> 32
+
+        def read():
+            while not stop.wait(0.01):
+                begin = time.monotonic()
+                bystander.get("/")
+                waits.append(time.monotonic() - begin)
+
+        reader = threading.Thread(target=read, daemon=True)
+        reader.start()
+        wire.open_session(leader.port, timeout_ms=40_000).create("/direct", data)
+        late.kill()
+        wire.open_session(follower.port, timeout_ms=40_000).create("/forwarded", data)
+        ensemble.wait_until_serving(late.spawn())
+        client = wire.open_session(late.port, timeout_ms=40_000)
+        assert client.get_data("/direct")[0] == data and client.get_data("/forwarded")[0] == data
+        stop.set()
+        reader.join()
+        print(f"the longest of {len(waits)} reads at the leader took {max(waits):.3f} s")
+        assert bystander.set("/", b"").mzxid >> 32 == epoch and bystander.states == [KazooState.CONNECTED], ensemble.logs()
+        end(bystander)
+    finally:
+        ensemble.remove()
+
+
+@pytest.mark.skipif("FALCONER_OTHER_BIN" not in os.environ, reason="set FALCONER_OTHER_BIN to release 0.1.0")
+@pytest.mark.may_skip("belongs to .ci/long")
+@pytest.mark.falconer_only("format versions are Falconer's")
+def test_large_nodes_wait_until_every_server_is_upgraded(monkeypatch):
+    ensemble, data = servers.Ensemble(3, SETTINGS), pattern(13 * MIB)
+    new, old = ensemble.servers[:2], ensemble.servers[2]
+    old.settings["jute.maxbuffer"] = 8 * MIB
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(servers, "BINARY", Path(os.environ["FALCONER_OTHER_BIN"]))
+            old.spawn()
+        for server in [server.spawn() for server in new] + [old]:
+            ensemble.wait_until_serving(server)
+        client = kazoo_client(new[0], timeout_s=40)
+
+        def is_accepted():
+            try:
+                return client.create("/large", data)
+            except (BadArgumentsError, ConnectionLoss):
+                return False
+
+        assert not is_accepted()
+        old.terminate()
+        ensemble.wait_until_serving(old.spawn())
+        wire.eventually(is_accepted, every_s=0.5)
+        assert wire.open_session(old.port).get_data("/large")[0] == data
+        end(client)
+    finally:
+        ensemble.remove()
