@@ -220,7 +220,8 @@ impl Zab {
         let relay = &mut follower.relay;
         relay.behind_since_ms = if follower.told > committed { relay.behind_since_ms.or(Some(now_ms)) } else { None };
         let lags = relay.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
-        let could = is_understood && follower.serving && !matches!(follower.stage, FollowerStage::Snapshot(_)) && !lags;
+        let has_leader = follower.serving && follower.poll.is_none();
+        let could = is_understood && has_leader && !matches!(follower.stage, FollowerStage::Snapshot(_)) && !lags;
         if relay.feeds && !could {
             falconer_wire::mark!("lagging relay withdraws its offer");
             relay.feeds_from_ms = now_ms + RECOVERY_TIMEOUTS * timeout_ms;
