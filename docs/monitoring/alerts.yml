@@ -106,6 +106,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} skipped committed changes that are inconsistent with its tree"
           description: "A leader proposed an invalid change, or this server's memory is corrupt. See docs/operating/troubleshooting.md."
+      - alert: FalconerRepairedCorruption
+        expr: falconer_tree_repairs{job="falconer"} > min_over_time(falconer_tree_repairs{job="falconer"}[1d])
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} found its tree corrupt and replaced it"
+          description: "Test the machine's memory. `falconer status` shows the cause. See docs/operating/repair-a-corrupt-server.md."
+      - alert: FalconerCorrupt
+        expr: falconer_tree_corrupt{job="falconer"} > 0 or falconer_differing_peers{job="falconer"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is corrupt or has different data than another server"
+          description: "The servers cannot repair this by themselves. See docs/operating/repair-a-corrupt-server.md."
   # For the job "falconer-backup", which scrapes `falconer backup --follow`.
   - name: falconer-backup
     rules:

@@ -170,9 +170,10 @@ impl Member {
         (self.node.standing(), self.published.zxid > Zxid::ZERO)
     }
 
-    /// Returns the tree, after checking that a snapshot of it loads with the same digest.
+    /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with the same digest.
     pub fn checked_tree(&mut self) -> Arc<TreeView> {
         let (view, mut records, mut loader) = (self.state.publish(), Vec::new(), SnapshotLoader::new(true));
+        assert_eq!(view.scrub(), Ok(()));
         SnapshotEncoder::new(view.clone()).write(usize::MAX, &mut records);
         loader.push(&records);
         assert_eq!(loader.finish().expect("a written snapshot loads").digest(), view.digest());

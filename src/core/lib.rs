@@ -18,6 +18,7 @@ mod extension;
 pub mod feed;
 pub mod handoff;
 mod id_map;
+pub mod integrity;
 pub mod log;
 pub mod peer;
 pub mod pipeline;

@@ -1,4 +1,4 @@
-//! Threads for blocking work: one per lane of `pipeline::work`, and one per shard for long reads.
+//! Threads for blocking work: one per lane of `pipeline::work`, one for scrubs, and one per shard for long reads.
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
@@ -9,6 +9,7 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
+use falconer_core::tree::TreeView;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -20,6 +21,7 @@ const RELEASE_EVERY: Duration = Duration::from_millis(100);
 pub struct BackgroundThreads {
     /// Indexed by lane.
     threads: [mpsc::Sender<BackgroundTask>; TaskLane::ALL.len()],
+    scrubs: mpsc::Sender<Arc<TreeView>>,
     has_apply_stage: bool,
 }
 
@@ -28,7 +30,11 @@ impl BackgroundThreads {
     pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>, apply: Option<Option<usize>>) -> std::io::Result<BackgroundThreads> {
         let cpu = |lane| apply.flatten().filter(|_| lane == TaskLane::Tree);
         let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, cpu(lane), disk.clone(), server.clone()));
-        Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], has_apply_stage: apply.is_some() })
+        Ok(BackgroundThreads {
+            threads: [journal?, snapshots?, peers?, tree?],
+            scrubs: spawn_scrubs(server.clone())?,
+            has_apply_stage: apply.is_some(),
+        })
     }
 
     pub fn has_apply_stage(&self) -> bool {
@@ -38,6 +44,24 @@ impl BackgroundThreads {
     pub fn send(&self, task: BackgroundTask) {
         self.threads[task.lane() as usize].send(task).expect("the background threads outlive the cores");
     }
+
+    pub fn scrub(&self, view: Arc<TreeView>) {
+        self.scrubs.send(view).expect("the background threads outlive the cores");
+    }
+}
+
+/// Starts the scrub thread. It keeps its normal priority, because the tree cannot free what an unfinished scrub's view holds.
+fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<TreeView>>> {
+    let (sender, views) = mpsc::channel::<Arc<TreeView>>();
+    thread::Builder::new().name("scrub".into()).spawn(move || {
+        let _abort = AbortOnPanic;
+        for view in views {
+            let started = Instant::now();
+            let (zxid, result) = (view.applied(), view.scrub());
+            server.post_pipeline(PipelineMessage::Scrubbed { zxid, result, took_ms: started.elapsed().as_millis() as u64 });
+        }
+    })?;
+    Ok(sender)
 }
 
 /// Starts the thread that serves one shard's long reads. It exits when the sender is dropped.

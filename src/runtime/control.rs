@@ -18,6 +18,7 @@ use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::TlsAcceptor;
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveReply, FeedHub};
+use falconer_core::integrity::IntegrityStats;
 use falconer_core::pipeline::work::TaskResult;
 use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl};
 use falconer_core::sequencer::SequencerQueueStats;
@@ -26,7 +27,7 @@ use falconer_core::shard::sampler::{RequestSample, SlowRequest};
 use falconer_core::shard::{CreditPool, LongReply, NodeWatcher, ShardStats, WatchPage, WatchSample};
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
-use falconer_core::tree::TreeView;
+use falconer_core::tree::{TreeDamage, TreeView};
 use falconer_core::watch::WatchTableCursor;
 use falconer_core::zookeeper::election::ReportedLeader;
 use falconer_wire::record::AuthId;
@@ -113,6 +114,8 @@ pub enum PipelineMessage {
     EndLocalSession(i64, oneshot::Sender<bool>),
     /// A background task has finished.
     Done(TaskResult),
+    /// The scrub of the view at `zxid` has finished.
+    Scrubbed { zxid: Zxid, result: Result<(), TreeDamage>, took_ms: u64 },
     /// A core has closed its client connections.
     Evicted,
     /// The server is shutting down.
@@ -134,6 +137,7 @@ pub struct CoreReport {
     pub nodes: u64,
     pub ephemerals: u64,
     pub skipped_changes: u64,
+    pub integrity: IntegrityStats,
     pub data_bytes: u64,
     pub sessions: u64,
     pub local_sessions: u64,

@@ -13,6 +13,7 @@ use crate::os::sys;
 use crate::os::sys::hash_seed;
 use crate::pipeline::{PipelineChannels, PipelineDriver};
 use crate::progress::LoadProgress;
+use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use crate::settings::{log_config, sequencer_config, shard_config, tick_ms};
 use crate::shard::{ShardChannels, ShardDriver};
@@ -137,7 +138,8 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let (hash_seed, committed) = (hash_seed(), recovered.committed);
         let state = match head_start.and_then(|begun| begun.finish(recovered.snapshot)) {
             Some(state) => replay_log(&disk, &recovered, state, report)?,
-            None => load_state(&*disk, &recovered, committed, hash_seed, report)?,
+            None => load_state(&*disk, &recovered, committed, hash_seed, report)
+                .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,
         };
         check_standalone(&config, &state)?;
         let tree = AppliedTree::new(state, position);
@@ -157,6 +159,7 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         if ends.background.has_apply_stage() {
             pipeline.enable_apply_stage(ApplyStageConfig::default());
         }
+        pipeline.enable_integrity_checks(repair::integrity_config(&config, server.now().wall_ms), server.now().ms);
         pipeline.set_feed(server.feed.clone());
         for core in waiting {
             // The send fails only if that core has failed, which aborts startup.

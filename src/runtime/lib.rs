@@ -41,6 +41,7 @@ mod placement;
 mod probe;
 mod progress;
 mod questions;
+mod repair;
 mod report;
 #[doc(hidden)]
 pub mod resources;

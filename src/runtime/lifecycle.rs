@@ -7,6 +7,7 @@ use crate::logging;
 use crate::membership_file::MembershipFileError;
 use crate::os::files::{FilesError, io_remedy, setup_remedy};
 use crate::os::listener::ListenError;
+use crate::os::sys;
 use crate::probe::ProbeError;
 use crate::resources::ResourceError;
 use falconer_core::log::recovery::RecoveryError;
@@ -15,7 +16,11 @@ use falconer_wire::limits::SHARDS_MAX;
 use falconer_wire::zxid::Zxid;
 use std::fmt::Display;
 use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
+/// Exit code for corrupt data.
+pub const EXIT_CORRUPT: u8 = 3;
 /// Exit code after a disk failure. Service managers rely on it.
 pub const EXIT_DISK_FAILED: i32 = 4;
 
@@ -104,8 +109,10 @@ impl StartError {
                 EXIT_DISK_FAILED as u8
             }
             StartError::Files(FilesError::Io { error, .. }) if error.raw_os_error() == Some(libc::EIO) => EXIT_DISK_FAILED as u8,
-            StartError::Recovery(RecoveryError::Corrupt(_) | RecoveryError::Superblock { .. } | RecoveryError::Snapshot { .. }) => 3,
-            StartError::Snapshot(_) | StartError::StaleLog { .. } => 3,
+            StartError::Recovery(RecoveryError::Corrupt(_) | RecoveryError::Superblock { .. } | RecoveryError::Snapshot { .. }) => {
+                EXIT_CORRUPT
+            }
+            StartError::Snapshot(_) | StartError::StaleLog { .. } => EXIT_CORRUPT,
             _ => 1,
         }
     }
@@ -162,4 +169,14 @@ pub fn die(failure: &dyn Display) -> ! {
 pub fn give_up(shortage: &dyn Display) -> ! {
     logging::say_why(format_args!("{shortage}. Exiting; the disk has not failed, so the server can be started again"));
     std::process::exit(1)
+}
+
+/// Re-executes this program in the same process.
+pub fn restart(why: &str) -> ! {
+    logging::say(format_args!("restarting: {why}"));
+    // The new program inherits this thread's affinity, and would otherwise run on one CPU.
+    let error = sys::stay_on(&sys::allowed_cpus())
+        .and_then(|()| std::env::current_exe())
+        .map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
+    give_up(&error.unwrap_or_else(|error| error))
 }

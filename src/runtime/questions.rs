@@ -5,6 +5,7 @@
 
 use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
 use crate::admin::history::{self, LatencyTotals, StatsHistory};
+use crate::admin::integrity::IntegrityStatus;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
@@ -19,6 +20,7 @@ use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer_queries::{PeerQueryMessage, PeerResponse, QueryAction};
 use crate::progress::LoadProgress;
+use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;
 use falconer_core::log::snapshot;
 use falconer_core::sequencer::SequencerQueueStats;
@@ -227,6 +229,7 @@ impl AdminHandler {
             node_count: pipeline.nodes,
             ephemeral_count: pipeline.ephemerals,
             skipped_changes: pipeline.skipped_changes,
+            integrity: IntegrityStatus::of(&pipeline.integrity, last_repair(&self.data_dir)),
             data_bytes: pipeline.data_bytes,
             session_count: pipeline.sessions,
             local_session_count: pipeline.local_sessions,

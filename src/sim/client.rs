@@ -78,7 +78,7 @@ impl Misbehaviours {
             // Recipes give no guarantees to clients that share a session.
             WorkloadFocus::Recipes => Misbehaviours { takes_over: false, ..manners },
             WorkloadFocus::Permissions => Misbehaviours { takes_over: true, ..manners },
-            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores => manners,
+            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => manners,
         }
     }
 }
@@ -531,8 +531,10 @@ impl SimClient {
         }
         match ask {
             SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),
-            // Other requests must not touch registers.
-            SimRequest::Create { path, .. } if err == Code::OK && !path.starts_with("/register-") => {
+            // Other requests must not touch registers or the large subtree.
+            SimRequest::Create { path, .. }
+                if err == Code::OK && !path.starts_with("/register-") && !path.starts_with(crate::large_tree::TOP) =>
+            {
                 if self.recent.len() >= RECENT_MAX {
                     self.recent.remove(0);
                 }

@@ -133,6 +133,12 @@ impl InvariantChecker {
         self.servers.iter().find(|(_, seen)| seen.has(last) && self.called <= last.zxid).map(|(server, _)| *server)
     }
 
+    /// Whether `other` is admitted, and has every committed batch that the disk of `server` holds.
+    pub(crate) fn has_all_commits_of(&self, other: u16, server: u16) -> bool {
+        let last = self.committed.iter().rfind(|position| self.servers[&server].has(**position));
+        !self.outsiders.contains(&other) && last.is_none_or(|last| self.servers[&other].has(*last))
+    }
+
     /// Asserts that a disconnect between correct servers has a benign cause (A9).
     pub fn complains(&mut self, server: u16, of: u16, why: &str) {
         let excused = [

@@ -7,6 +7,7 @@ pub mod client;
 mod consumer;
 pub mod damage;
 pub mod invariants;
+mod large_tree;
 pub mod lies;
 pub mod linear;
 pub mod links;

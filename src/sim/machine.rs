@@ -60,6 +60,10 @@ pub struct SimMachine {
     pub fail_read: Option<u64>,
     /// The disk has been corrupted, so the next start may reject it.
     pub damaged: bool,
+    /// A bit has flipped in the running process.
+    pub(crate) has_flipped_bit: bool,
+    /// A flipped bit has changed the digest, and may be in a snapshot.
+    pub(crate) may_have_diverged: bool,
     /// A saved copy of the disk.
     pub copy: Option<SimDisk>,
     pub put_back: bool,
@@ -93,6 +97,8 @@ impl SimMachine {
             fail_next_job: false,
             fail_read: None,
             damaged: false,
+            has_flipped_bit: false,
+            may_have_diverged: false,
             copy: None,
             put_back: false,
             list: None,

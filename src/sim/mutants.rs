@@ -92,6 +92,11 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("FeedSkipsToLive", "a feed skips the changes between a read from the log and the buffer"),
     ("FeedSplitsGroups", "a feed message ends within a multi"),
     ("UpgradeGoesUnnoticed", "an upgraded session is closed as if local, and its ephemerals stay"),
+    ("ScrubsNothing", "a scrub does not compare the data with the digest"),
+    ("SnapshotsUnverified", "a snapshot of a corrupt tree replaces an intact one"),
+    ("MinorityKeepsServing", "a server keeps serving although a quorum has a different digest"),
+    ("ComparesDifferentZxids", "a server reports its current digest instead of the one at the requested zxid"),
+    ("CorruptServerAlwaysQuarantines", "a corrupt server quarantines its files although the others need them"),
 ];
 
 /// Mutants that few seeds detect, each with a seed that does, where the first search starts. A change to the server can invalidate a seed;

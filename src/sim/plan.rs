@@ -88,6 +88,18 @@ pub enum SimFault {
     Lie { server: u16, for_ms: u64 },
     /// The link to a client breaks.
     Client { client: usize },
+    /// A bit flips in memory, in a leaf that [`WorkloadFocus::LargeTree`] has created.
+    FlipBit { server: u16, site: FlipSite, pick: u32 },
+}
+
+/// The part of a node in which a bit flips.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum FlipSite {
+    Data,
+    Stat,
+    Name,
+    /// The data, before it was hashed. Only a comparison with other servers can reveal this.
+    Transaction,
 }
 
 /// The main workload of the clients.
@@ -103,6 +115,8 @@ pub enum WorkloadFocus {
     Permissions,
     /// One client repeatedly restores an old tree.
     Restores,
+    /// All request types, while the clients also grow a wide and deep subtree with long names.
+    LargeTree,
 }
 
 /// The parameters and faults of one run.
@@ -166,6 +180,9 @@ pub struct SimPlan {
     /// `replication.rollback_protection`.
     #[serde(default)]
     pub rollback_protection: bool,
+    /// Servers scrub their trees and compare digests.
+    #[serde(default)]
+    pub scrubs: bool,
     /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, SimFault)>,
 }
@@ -212,6 +229,7 @@ impl SimPlan {
             spares: 0,
             wildcards: false,
             rollback_protection: false,
+            scrubs: false,
             faults: Vec::new(),
         };
         if plan.reconfigures {
@@ -239,13 +257,19 @@ impl SimPlan {
         // Also a separate generator. Not with restores, which end local sessions without a transaction that the checker could see.
         plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != WorkloadFocus::Restores;
         plan.roll_slow_network(&mut SimRng::new(seed ^ 0x510e));
-        if plan.edited_list().is_none() && !plan.is_lastingly_slow() {
+        // The previous release finds no flipped bit.
+        if plan.edited_list().is_none() && !plan.is_lastingly_slow() && plan.story != Some(Scenario::FlippedBits) {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
         plan.local_sessions &= plan.voters > 1;
         // A server whose log is under repair reports no position, so the others might wait for it forever.
         plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10) && !plan.faults.iter().any(|(_, fault)| fault.damages());
         plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
+        let mut scrub_dice = SimRng::new(seed ^ 0x5c2b);
+        plan.scrubs |= scrub_dice.chance(30);
+        if plan.scrubs && plan.focus == WorkloadFocus::Everything && scrub_dice.chance(30) {
+            plan.focus = WorkloadFocus::LargeTree;
+        }
         plan
     }
 
@@ -371,6 +395,7 @@ impl fmt::Display for SimPlan {
             spares,
             wildcards,
             rollback_protection,
+            scrubs,
             story,
             ..
         } = self;
@@ -380,7 +405,7 @@ impl fmt::Display for SimPlan {
         )?;
         writeln!(
             f,
-            "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, story {story:?}"
+            "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, scrubs {scrubs}, story {story:?}"
         )?;
         self.faults.iter().enumerate().try_for_each(|(n, (at_ms, fault))| writeln!(f, "{n:>4} {at_ms:>7} ms {fault:?}"))
     }

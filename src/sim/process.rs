@@ -8,6 +8,7 @@ use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveRead, FeedArchive, FeedConfig, FeedHub};
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{FromSequencer, next_record};
+use falconer_core::integrity::IntegrityConfig;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::log::{Journal, LogConfig, LogWriteBuffer, LogWriteId};
@@ -38,6 +39,8 @@ use std::sync::Arc;
 const TICK_MS: u64 = 50;
 /// A fixed seed keeps the tree layout deterministic.
 const HASH_SEED: u64 = 0;
+/// Interval between scrubs, and between digest comparisons.
+const SCRUB_INTERVAL_MS: u64 = 250;
 
 /// The settings of a server that differ between runs.
 #[derive(Clone, Debug)]
@@ -73,6 +76,8 @@ pub struct ProcessSettings {
     pub rollback_protection: bool,
     /// The run has an edited server list, so links depend on each server's roster.
     pub edits_list: bool,
+    /// See [`crate::plan::SimPlan::scrubs`].
+    pub scrubs: bool,
 }
 
 /// An effect that the world performs for a process.
@@ -181,6 +186,8 @@ pub struct SimProcess {
     pub outs: Vec<ProcessEffect>,
     /// A graceful stop was requested.
     pub stops: bool,
+    /// The view that is scrubbed before the next loop iteration.
+    scrubbing: Option<Arc<TreeView>>,
 }
 
 /// The inputs pending for the pipeline's next loop iteration.
@@ -271,6 +278,7 @@ impl SimProcess {
         let node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
         let medium = (journal.durable(), journal.superblock().promise().epoch);
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
+        let checks = IntegrityConfig { scrub_interval_ms: if settings.scrubs { SCRUB_INTERVAL_MS } else { 0 }, was_reloaded: false };
         let mut process = SimProcess {
             archive: settings.has_consumers.then(|| FeedArchive::new(disk.clone(), feed.clone())),
             feed,
@@ -292,6 +300,7 @@ impl SimProcess {
             turn_us: None,
             outs: Vec::new(),
             stops: false,
+            scrubbing: None,
         };
         tune(&mut process.pipeline, settings);
         process.pipeline.set_feed(process.feed.clone());
@@ -299,6 +308,7 @@ impl SimProcess {
             shard.replica.set_feed(process.feed.clone());
             shard.replica.set_watch_replay(settings.has_consumers && k + 1 == settings.shards);
         }
+        process.pipeline.enable_integrity_checks(checks, now.ms);
         process.pipeline.begin(now);
         process.carry_out();
         Ok(process)
@@ -431,10 +441,14 @@ impl SimProcess {
             self.carry_out();
         }
         self.act(0);
+        if let Some(view) = self.scrubbing.take() {
+            self.pipeline.scrubbed(view.applied(), view.scrub(), 0, now);
+        }
         let SimProcess { pipeline, links, requests, outs, .. } = self;
         pipeline.turn(&mut SimPipelineInputs { links, requests, outs }, now);
         self.carry_out();
         self.links.end_turn();
+        self.scrubbing = self.pipeline.next_scrub(now);
         if let Some((roster, _)) = &mut self.roster {
             roster.update(&self.pipeline.node().replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO));
         }

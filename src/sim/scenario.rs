@@ -1,7 +1,7 @@
 //! Scenarios: timed sequences of faults for bugs that independent random faults rarely trigger. Most seeds use one. Timings are randomised,
 //! so each scenario has many variants.
 
-use crate::plan::{SimFault, SimPlan, WorkloadFocus};
+use crate::plan::{FlipSite, SimFault, SimPlan, WorkloadFocus};
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 use serde::{Deserialize, Serialize};
@@ -25,9 +25,10 @@ pub enum Scenario {
     VolumeSnapshots,
     PoisonedRequest,
     LostMajority,
+    FlippedBits,
 }
 
-pub const STORIES: [Scenario; 16] = [
+pub const STORIES: [Scenario; 17] = [
     Scenario::PingPong,
     Scenario::ReplacedDisk,
     Scenario::DiskByDisk,
@@ -44,6 +45,7 @@ pub const STORIES: [Scenario; 16] = [
     Scenario::VolumeSnapshots,
     Scenario::PoisonedRequest,
     Scenario::LostMajority,
+    Scenario::FlippedBits,
 ];
 
 impl Scenario {
@@ -57,8 +59,15 @@ impl Scenario {
         // A separate generator leaves the plans of the other seeds unchanged.
         let mut operator = SimRng::new(seed ^ 0x09e7);
         let procedures = [EditedList, EditedList, EditedList, EditedList, UnwitnessedRollback, VolumeSnapshots, PoisonedRequest];
+        let flips = SimRng::new(seed ^ 0xf11b).chance(5).then_some(FlippedBits);
         let slow = SimRng::new(seed ^ 0x5107).chance(4).then_some(LastingSlowness);
-        operator.chance(12).then(|| *operator.pick(&procedures)).or(slow).or(scenario).or(operator.chance(6).then_some(LostMajority))
+        operator
+            .chance(12)
+            .then(|| *operator.pick(&procedures))
+            .or(slow)
+            .or(flips)
+            .or(scenario)
+            .or(operator.chance(6).then_some(LostMajority))
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
@@ -86,6 +95,7 @@ impl Scenario {
             Scenario::VolumeSnapshots => volume_snapshots(plan, dice),
             Scenario::PoisonedRequest => poisoned_request(plan, dice),
             Scenario::LostMajority => lost_majority(plan, dice),
+            Scenario::FlippedBits => flipped_bits(plan, dice),
         }
     }
 }
@@ -425,6 +435,22 @@ fn lost_majority(plan: &mut SimPlan, dice: &mut SimRng) {
         plan.strikes(lost_ms + 2 + dice.below(400) as u64, *dice.pick(&faults));
     }
     plan.duration_ms = lost_ms + 1500;
+}
+
+/// Bits flip in memory: on one server, on two at once, or while another server is down.
+fn flipped_bits(plan: &mut SimPlan, dice: &mut SimRng) {
+    plain_ensemble(plan, *dice.pick(&[1, 2, 3, 3, 3, 5]));
+    (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) = (WorkloadFocus::LargeTree, true, false, 2500);
+    let (at_ms, server) = (900 + dice.below(400) as u64, if dice.chance(40) { 0 } else { voter(plan, dice) });
+    let site = *dice.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
+    let flip = |server, site, dice: &mut SimRng| SimFault::FlipBit { server, site, pick: dice.roll() as u32 };
+    let variant = if plan.voters > 2 { dice.below(4) } else { 0 };
+    plan.strikes(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, dice));
+    match variant {
+        2 => plan.strikes(at_ms, flip(another(plan, dice, &[server]), FlipSite::Data, dice)),
+        3 => plan.strikes(at_ms - 200, SimFault::PowerCut { server: another(plan, dice, &[server]), down_ms: 800 }),
+        _ => {}
+    }
 }
 
 #[cfg(test)]

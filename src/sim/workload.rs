@@ -2,6 +2,7 @@
 //! often (swarm testing). Quotas are left out because the model lacks them.
 
 use crate::ask::{ReconfigSpec, SimNodeData, SimRequest};
+use crate::large_tree;
 use crate::model::access::SUPER;
 use crate::model::old_tree;
 use crate::plan::WorkloadFocus;
@@ -12,6 +13,7 @@ use falconer_wire::extension::opcode as extension;
 use falconer_wire::record::Acl;
 use falconer_wire::request::opcode;
 use falconer_wire::zxid::Zxid;
+use std::cell::Cell;
 
 /// Classes of requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +52,8 @@ pub enum RequestClass {
     Register,
     /// One step of a tree restore.
     Restore,
+    /// A create in the wide and deep subtree.
+    Grow,
 }
 
 /// All classes, with their relative weights when enabled.
@@ -103,6 +107,8 @@ pub struct RequestMix {
     pub servers: u16,
     /// The client repeatedly restores an old tree.
     restores: bool,
+    /// The number of `Grow` requests so far, if the client makes any.
+    grown: Option<Cell<usize>>,
 }
 
 impl RequestMix {
@@ -121,10 +127,18 @@ impl RequestMix {
             _ => weight,
         });
         let restores = focus == WorkloadFocus::Restores && id == 0;
+        let grown = (focus == WorkloadFocus::LargeTree).then(Cell::default);
         if weights.iter().sum::<u32>() == 0 {
             weights[0] = 1;
         }
-        RequestMix { weights, odd_percent: *dice.pick(&[0, 2, 10]), watch_percent: *dice.pick(&[0, 30, 60, 90]), servers: 1, restores }
+        RequestMix {
+            weights,
+            odd_percent: *dice.pick(&[0, 2, 10]),
+            watch_percent: *dice.pick(&[0, 30, 60, 90]),
+            servers: 1,
+            restores,
+            grown,
+        }
     }
 
     /// Returns a mix of `classes` with equal weights.
@@ -135,6 +149,7 @@ impl RequestMix {
             watch_percent: 20,
             servers: 1,
             restores: false,
+            grown: None,
         }
     }
 
@@ -168,6 +183,9 @@ impl RequestMix {
     pub fn pick(&self, dice: &mut SimRng) -> RequestClass {
         if self.restores && dice.chance(40) {
             return RequestClass::Restore;
+        }
+        if self.grown.is_some() && dice.chance(40) {
+            return RequestClass::Grow;
         }
         let mut left = dice.below(self.weights.iter().sum::<u32>() as usize) as u32;
         for ((class, _), weight) in CLASSES.iter().zip(&self.weights) {
@@ -237,6 +255,7 @@ impl RequestMix {
             RequestClass::Lead => SimRequest::Lead { server: 1 + dice.below(usize::from(self.servers)) as u16 },
             RequestClass::Close => SimRequest::CloseSession,
             RequestClass::Restore => restore(dice),
+            RequestClass::Grow => large_tree::grow(self.grown.as_ref().map(|grown| grown.replace(grown.get() + 1))?, dice),
             RequestClass::Register => return None,
         })
     }
@@ -309,7 +328,7 @@ fn data(dice: &mut SimRng) -> SimNodeData {
     Some(bytes)
 }
 
-fn open() -> Vec<Acl> {
+pub(crate) fn open() -> Vec<Acl> {
     vec![entry(31, "world", "anyone")]
 }
 

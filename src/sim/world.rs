@@ -36,6 +36,7 @@ mod clients;
 mod consumers;
 mod effects;
 mod faults;
+mod flips;
 mod operator;
 mod recover;
 mod shortage;
@@ -539,6 +540,10 @@ impl World {
         }
         self.machines.get_mut(&server).expect("the machine exists").process = Some(process);
         self.outs(server, incarnation, outs);
+        let process = self.machines[&server].process.as_ref().filter(|process| !process.stops);
+        if let Some((cause, repair)) = process.and_then(|process| process.pipeline.repair()) {
+            self.repair(server, repair, &cause.to_string());
+        }
         self.start_io(server);
     }
 
@@ -549,8 +554,7 @@ impl World {
                 return;
             }
             let now_ms = world.clock_ms(server);
-            let digests = &mut world.digests;
-            let news = process.shard_turn(shard, now_ms, |state| agree(digests, state));
+            let news = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
             let astray = process.shards[shard].replica.figures().answers_astray;
             assert_eq!(astray, 0, "E2: shard {shard} of server {server} receives unexpected responses");
             world.wake_shard(process, server, shard, 50_000);
@@ -567,8 +571,7 @@ impl World {
                 return;
             }
             let now = world.clock(server);
-            let digests = &mut world.digests;
-            process.pipeline_turn(now, |state| agree(digests, state));
+            process.pipeline_turn(now, |state| world.agree(server, state));
             world.check_waits(server, process.pipeline.node());
             let waits = process.pipeline.next_shard_message().is_some() || process.links.has_news();
             let most_ms = if waits { 1 } else { 50 };
@@ -595,6 +598,16 @@ impl World {
             behind.is_none() || self.plan.founded && self.invariants.batches_committed() == 0,
             "V2: server {server} leads with version {version}, which server {behind:?} does not read"
         );
+    }
+
+    /// Asserts that states with equal zxids have equal digests, unless a flipped bit has changed one (B4).
+    fn agree(&mut self, server: u16, state: &TreeView) {
+        assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} is inconsistent with the tree", state.applied());
+        if !self.machines[&server].may_have_diverged {
+            let digest = state.digest().expect("the simulator keeps digests");
+            let known = *self.digests.entry(state.applied()).or_insert(digest);
+            assert_eq!(known, digest, "B4: two states at zxid {} differ", state.applied());
+        }
     }
 
     /// Asserts that a server's queues are bounded (L3).
@@ -721,14 +734,6 @@ fn checker_settings(plan: &SimPlan) -> CheckerSettings {
     CheckerSettings { refusals, drift_ppm, linearizable_reads, local_sessions, in_ensemble, reconfigures, ..CheckerSettings::default() }
 }
 
-/// Asserts that states with equal zxids have equal digests (B4).
-fn agree(digests: &mut BTreeMap<Zxid, u128>, state: &TreeView) {
-    assert_eq!(state.skipped_changes(), 0, "B4: a change up to zxid {} is inconsistent with the tree", state.applied());
-    let digest = state.digest().expect("the simulator keeps digests");
-    let known = *digests.entry(state.applied()).or_insert(digest);
-    assert_eq!(known, digest, "B4: two states at zxid {} differ", state.applied());
-}
-
 trait PopBefore {
     fn pop_if_before(&mut self, end_us: u64) -> Option<Reverse<(u64, u64, SimEvent)>>;
 }
@@ -781,6 +786,8 @@ mod tests {
         "log repair abandoned",
         "committed batches held during a tree replacement",
         "corrupt files quarantined at startup",
+        "corrupt server reloads its files",
+        "corrupt server resynchronises",
         "ensemble stops after losing a quorum of disks",
         "follower reconnects after a stalled sync",
         "follower with a stalled log disconnects its clients",
@@ -801,6 +808,7 @@ mod tests {
         "requests in flight abandoned after two leader crashes",
         "server exits after a corrupt read",
         "snapshot found corrupt while sending",
+        "snapshot of a corrupt tree discarded",
         "standalone history becomes an ensemble",
         "unlogged proposals discarded on loss of leadership",
     ];
@@ -846,6 +854,7 @@ mod tests {
             spares: 0,
             wildcards: false,
             rollback_protection: false,
+            scrubs: false,
             faults: vec![(1000, fault)],
         })
     }

@@ -29,6 +29,8 @@ tests:
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_certificate_days_left{job="falconer",instance="b"}', values: "9x30" }
       - { series: 'digest_mismatches_count{job="falconer",instance="b"}', values: "1x30" }
+      - { series: 'falconer_tree_repairs{job="falconer",instance="b"}', values: "0x10 1x20" }
+      - { series: 'falconer_differing_peers{job="falconer",instance="b"}', values: "1x30" }
       - { series: 'up{job="falconer-backup",instance="c"}', values: "0x30" }
       - { series: 'falconer_backup_lag_seconds{job="falconer-backup",instance="d"}', values: "0+60x30" }
       - { series: 'falconer_backup_gaps_total{job="falconer-backup",instance="d"}', values: "0x10 1x20" }
@@ -51,6 +53,8 @@ tests:
           - { labels: '{alertname="FalconerRefusesClients"}', value: 1 }
           - { labels: '{alertname="FalconerCertificateEnds"}', value: 1 }
           - { labels: '{alertname="FalconerSkipsChanges"}', value: 1 }
+          - { labels: '{alertname="FalconerRepairedCorruption"}', value: 1 }
+          - { labels: '{alertname="FalconerCorrupt"}', value: 1 }
           - { labels: '{alertname="FalconerBackupDown"}', value: 1 }
           - { labels: '{alertname="FalconerBackupLags"}', value: 1 }
           - { labels: '{alertname="FalconerBackupGap"}', value: 1 }

@@ -5,7 +5,7 @@
 //!                              └──> its tree is loaded ────────────────────┴──> every core swaps ──> the sequencer resumes
 //! ```
 //! Nothing is published between the switch and the last swap, so no client sees two histories. The snapshot is loaded on a background
-//! thread, because the pipeline must keep sending heartbeats.
+//! thread, because the pipeline must keep sending heartbeats. If memory allows, verification has loaded it already.
 
 use super::work::BackgroundTask;
 use super::{AppliedTree, ClockReading, CoreControl, Pipeline, PipelineEffect, ShardMessage};
@@ -55,6 +55,10 @@ impl Pipeline {
 
     /// Reports that a core has closed its client connections.
     pub fn evicted(&mut self) {
+        // A corrupt server evicts its clients too, and completes no installation.
+        if self.integrity.has_withdrawn() {
+            return;
+        }
         self.installing().evicted += 1;
         self.swap_when_ready();
     }

@@ -8,11 +8,13 @@
 use super::apply_stage::ApplyStage;
 use super::commit_window::CommitWindow;
 use super::install::SnapshotInstall;
+use super::integrity::IntegrityChecks;
 use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
 use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
 use crate::feed::FeedHub;
 use crate::handoff::message::ToSequencer;
+use crate::integrity::{IntegrityConfig, is_digest_frame};
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, Journal, LogWriteId};
@@ -78,9 +80,10 @@ pub struct Pipeline {
     /// The applied zxid at the last tick.
     compacted_at: Zxid,
     /// Every core has its view of the tree.
-    begun: bool,
+    pub(super) begun: bool,
     pub(super) stage: ShutdownStage,
     pub(super) feed: Arc<FeedHub>,
+    pub(super) integrity: IntegrityChecks,
 }
 
 impl Pipeline {
@@ -105,6 +108,7 @@ impl Pipeline {
             begun: false,
             stage: ShutdownStage::Running,
             feed: Arc::default(),
+            integrity: IntegrityChecks::new(IntegrityConfig::default(), 0),
         }
     }
 
@@ -140,10 +144,10 @@ impl Pipeline {
         matches!(self.node.standing(), RoleStatus::Leading { .. })
     }
 
-    /// Returns the source for a backup, or `None` while a peer's snapshot is being installed.
+    /// Returns the source for a backup, or `None` while the tree is being replaced.
     pub fn backup_source(&self) -> Option<BackupSource> {
         let journal = &self.journal;
-        self.installing.is_none().then(|| BackupSource {
+        (self.installing.is_none() && !self.integrity.has_withdrawn()).then(|| BackupSource {
             view: self.tree.view().clone(),
             position: self.tree.position(),
             cluster: journal.superblock().cluster,
@@ -219,16 +223,26 @@ impl Pipeline {
         self.drain_effects(now);
         if self.begun {
             self.maintain_log(now);
+            self.check_integrity(now);
         }
     }
 
     fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
         while let Some(news) = arrivals.next_news() {
             match news {
-                PeerEvent::Up { peer, version } => self.node.peer_up(peer, version, now.ms),
-                PeerEvent::Down { peer, .. } => self.node.peer_down(peer, now.ms),
+                PeerEvent::Up { peer, version } => {
+                    self.integrity.poll.on_peer_up(peer, version);
+                    self.node.peer_up(peer, version, now.ms);
+                }
+                PeerEvent::Down { peer, .. } => {
+                    self.integrity.poll.on_peer_down(peer);
+                    self.node.peer_down(peer, now.ms);
+                }
                 PeerEvent::Message { peer, frame } => {
-                    let taken = self.node.peer_frame(peer, &frame.fields, frame.batch, self.tree.view(), now.ms, now.wall_ms);
+                    let taken = match frame.batch {
+                        None if is_digest_frame(&frame.fields) => self.on_digest_frame(peer, &frame.fields, now),
+                        batch => self.node.peer_frame(peer, &frame.fields, batch, self.tree.view(), now.ms, now.wall_ms),
+                    };
                     if taken.is_none() {
                         arrivals.refuse(peer, "received a malformed message");
                     }
@@ -334,17 +348,24 @@ impl Pipeline {
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
         let has_come = (applied >= from_zxid || self.apply_stage.is_applying()) && from_zxid.min(applied) > floor;
-        if self.stage == ShutdownStage::Running && has_come && self.node.serves() && self.journal.wants_snapshot() {
+        let may = self.stage == ShutdownStage::Running && self.integrity.allows_snapshot();
+        if may && has_come && self.node.serves() && self.journal.wants_snapshot() {
             self.begin_snapshot(now);
         }
     }
 
     fn begin_snapshot(&mut self, now: ClockReading) {
         self.journal.snapshot_started();
+        // A diverged server must find out before a peer fetches this snapshot.
+        self.integrity.compare_soon();
         let still = Arc::new(AtomicBool::new(true));
         self.writing = Some(SnapshotInProgress { keep_going: still.clone(), since_ms: now.ms });
         let (view, position, cluster) = (self.tree.view().clone(), self.tree.position(), self.journal.superblock().cluster);
         self.effects.push_back(PipelineEffect::Work(BackgroundTask::Snapshot(SnapshotSource { view, position, cluster, still })));
+    }
+
+    pub(super) fn cancel_snapshot(&self) {
+        self.writing.iter().for_each(|writing| writing.keep_going.store(false, Ordering::Relaxed));
     }
 
     // ---- between the sequencer and the journal
@@ -436,9 +457,9 @@ impl Pipeline {
     /// Returns whether a chunk of the leader's snapshot can be stored. A local snapshot in progress is obsolete and could have the same
     /// file name, so it is cancelled and must finish first.
     fn prepare_to_receive(&mut self, pointer: &SnapshotPointer) -> bool {
-        if let Some(writing) = &self.writing {
+        if self.writing.is_some() {
             falconer_wire::mark!("local snapshot abandoned for a peer snapshot");
-            writing.keep_going.store(false, Ordering::Relaxed);
+            self.cancel_snapshot();
         }
         self.writing.is_none() && self.journal.receivable(pointer)
     }
@@ -456,13 +477,21 @@ impl Pipeline {
                 self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
             }
             TaskResult::SnapshotCancelled => {
-                self.writing = None;
+                if self.writing.take().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed)) {
+                    self.integrity.on_snapshot_rejected();
+                }
                 self.journal.snapshot_cancelled();
             }
-            TaskResult::SnapshotReceived(pointer) if self.journal.receivable(&pointer) => {
+            TaskResult::SnapshotReceived(pointer) if self.node.can_load_beside(self.tree.memory_bytes(), pointer.bytes) => {
+                let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
+                self.effects.push_back(PipelineEffect::Work(BackgroundTask::Verify { pointer, cluster, hash_seed }));
+            }
+            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) if self.journal.receivable(&pointer) => {
                 self.journal.install(pointer, &mut self.journal_effects)
             }
-            TaskResult::SnapshotReceived(pointer) => self.node.snapshot_wrote(pointer, None, now.ms),
+            TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
+                self.node.snapshot_wrote(pointer, None, now.ms)
+            }
             TaskResult::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
             TaskResult::PieceRead { peer, pointer, offset, bytes } => {
                 self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms)

@@ -13,6 +13,7 @@ mod apply_stage;
 mod backup;
 mod commit_window;
 mod install;
+mod integrity;
 mod iteration;
 mod load;
 pub mod new_data_dir;

@@ -28,6 +28,9 @@ pub(super) enum ShutdownStage {
 impl Pipeline {
     /// Begins shutdown. The cores will receive [`CoreControl::Leave`].
     pub fn stop(&mut self, now: ClockReading) {
+        if self.integrity.has_withdrawn() {
+            return;
+        }
         if self.node.make_way() {
             self.stage = ShutdownStage::HandingOver { stopped_ms: now.ms };
         } else {

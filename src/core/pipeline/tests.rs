@@ -23,6 +23,7 @@ mod ensemble;
 mod epochs;
 mod extension;
 mod feed;
+mod integrity;
 mod kerberos;
 mod leaderless;
 mod learners;

@@ -1,6 +1,7 @@
 //! The server's single `TreeState`. It is only ever exposed at a batch boundary.
 
 use crate::handoff::committed::CommittedBatch;
+use crate::integrity::DigestHistory;
 use crate::tree::snapshot::SnapshotLoadError;
 use crate::tree::{TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
@@ -26,12 +27,14 @@ pub struct AppliedTree {
     /// The view that the shards use once they have applied the last batch.
     view: Arc<TreeView>,
     position: LogPosition,
+    /// The digests before `position`.
+    history: DigestHistory,
 }
 
 impl AppliedTree {
     pub fn new(mut state: TreeState, position: LogPosition) -> AppliedTree {
         assert_eq!(state.applied(), position.zxid, "the state is at the given log position");
-        AppliedTree { view: state.publish(), state: Some(Box::new(state)), lent_bytes: 0, position }
+        AppliedTree { view: state.publish(), state: Some(Box::new(state)), lent_bytes: 0, position, history: DigestHistory::default() }
     }
 
     pub fn state(&self) -> &TreeState {
@@ -60,7 +63,7 @@ impl AppliedTree {
 
     /// Moves the view and the position past a batch that another thread has applied to the lent state.
     pub(super) fn advance(&mut self, committed: &CommittedBatch, memory_bytes: usize) {
-        self.position = committed.batch().expect("the state was lent to apply a batch").position();
+        self.move_to(committed.batch().expect("the state was lent to apply a batch").position());
         (self.view, self.lent_bytes) = (committed.view().clone(), memory_bytes);
     }
 
@@ -84,9 +87,22 @@ impl AppliedTree {
         self.position
     }
 
+    /// Returns the digest as of a recent batch.
+    pub(super) fn digest_at(&self, position: LogPosition) -> Option<u128> {
+        if position == self.position { self.view.digest() } else { self.history.at(position) }
+    }
+
+    /// Moves to the position of the next batch. Call before replacing the view.
+    fn move_to(&mut self, position: LogPosition) {
+        let before = std::mem::replace(&mut self.position, position);
+        if let Some(digest) = self.view.digest() {
+            self.history.push(before, digest);
+        }
+    }
+
     /// Applies a batch: see [`CommittedBatch::apply`].
     pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
-        self.position = batch.position();
+        self.move_to(batch.position());
         let committed = apply_batch(self.state_mut(), batch, boot, server, records);
         self.view = committed.view().clone();
         committed
@@ -95,7 +111,7 @@ impl AppliedTree {
     /// Applies a replacement batch, given the new `TreeState` or the error from building it.
     pub(super) fn replace(&mut self, made: Result<TreeState, SnapshotLoadError>, batch: Arc<Batch>) -> CommittedBatch {
         let before = self.view.clone();
-        self.position = batch.position();
+        self.move_to(batch.position());
         let result = self.state_mut().take_on(made, batch.position().zxid);
         assert_eq!(self.state().applied(), self.position.zxid, "the new state was built for this batch");
         let committed = CommittedBatch::replaced(self.state_mut(), before, batch, result);
@@ -108,7 +124,12 @@ impl AppliedTree {
         if !self.state_mut().tidy(PARTS_PER_TICK) && !self.state().has_garbage() {
             return None;
         }
+        Some(CommittedBatch::nothing(self.republish()))
+    }
+
+    /// Publishes a new view at the same position.
+    pub(super) fn republish(&mut self) -> Arc<TreeView> {
         self.view = self.state_mut().publish();
-        Some(CommittedBatch::nothing(self.view.clone()))
+        self.view.clone()
     }
 }

@@ -18,9 +18,10 @@ use crate::log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
 use crate::log::{DiskFailure, LogJob};
 use crate::sequencer::ValidationResult;
 use crate::tree::snapshot::{SnapshotEncoder, SnapshotLoadError as BadTree};
-use crate::tree::{TreeState, TreeView};
+use crate::tree::{TreeScrub, TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
+use falconer_wire::{mark, mutant};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -39,6 +40,12 @@ pub enum BackgroundTask {
         offset: u64,
         bytes: Vec<u8>,
         last: bool,
+    },
+    /// Load a received snapshot to see that it is sound, and keep the tree for [`BackgroundTask::Load`].
+    Verify {
+        pointer: SnapshotPointer,
+        cluster: u128,
+        hash_seed: u64,
     },
     /// Load the `TreeState` from an installed snapshot. `hash_seed`: see [`TreeState::with_seed`].
     Load {
@@ -91,15 +98,17 @@ pub enum TaskResult {
     Job(Result<(), Errno>),
     /// Writing a local snapshot has finished or failed.
     SnapshotWritten(Result<SnapshotPointer, Errno>),
-    /// The snapshot was cancelled and its partial file removed.
+    /// The snapshot was cancelled, or else the tree failed verification. The partial file is removed.
     SnapshotCancelled,
     /// `end`: the offset of the next chunk, or `None` if storing failed and the partial file was discarded.
     PieceStored {
         pointer: SnapshotPointer,
         end: Option<u64>,
     },
-    /// A peer's snapshot is complete and verified.
+    /// A peer's snapshot is complete and matches its checksums.
     SnapshotReceived(SnapshotPointer),
+    /// It also loads, and matches the tree digest that it records.
+    SnapshotVerified(SnapshotPointer),
     Loaded(Box<TreeState>),
     Checked(Box<(Box<TreeState>, ValidationResult)>),
     Applied((Box<TreeState>, CommittedBatch)),
@@ -185,6 +194,10 @@ fn report_leftover(removal: Result<(), Errno>) {
 pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
     incoming: Option<IncomingSnapshot<D>>,
+    /// The tree of the last snapshot received, until the snapshot is installed.
+    received: Option<(SnapshotPointer, Box<TreeState>)>,
+    /// The last snapshot that was rejected. The leader may offer it many times.
+    rejected: Option<SnapshotPointer>,
     outgoing: OutgoingSnapshots,
     /// The state that is lent to the apply stage.
     staged: Option<Box<TreeState>>,
@@ -194,7 +207,15 @@ pub struct LaneWorker<D: Disk + Clone> {
 
 impl<D: Disk + Clone> LaneWorker<D> {
     pub fn new(disk: D) -> LaneWorker<D> {
-        LaneWorker { disk, incoming: None, outgoing: OutgoingSnapshots::default(), staged: None, piece_bytes: SNAPSHOT_CHUNK_BYTES }
+        LaneWorker {
+            disk,
+            incoming: None,
+            received: None,
+            rejected: None,
+            outgoing: OutgoingSnapshots::default(),
+            staged: None,
+            piece_bytes: SNAPSHOT_CHUNK_BYTES,
+        }
     }
 
     /// Runs the task and returns its result for the pipeline.
@@ -203,11 +224,13 @@ impl<D: Disk + Clone> LaneWorker<D> {
             BackgroundTask::Job(job) => TaskResult::Job(job.run(&self.disk)),
             BackgroundTask::Snapshot(cut) => self.write(cut),
             BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last } => self.store(pointer, cluster, offset, &bytes, last)?,
+            BackgroundTask::Verify { pointer, cluster, hash_seed } => self.verify(pointer, cluster, hash_seed)?,
             BackgroundTask::Load { pointer, cluster, hash_seed } => {
-                let loaded = load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ());
-                TaskResult::Loaded(Box::new(
-                    loaded.map_err(|error| FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error })?,
-                ))
+                let loaded = match self.received.take().filter(|(received, _)| *received == pointer) {
+                    Some((_, state)) => Ok(state),
+                    None => load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ()).map(Box::new),
+                };
+                TaskResult::Loaded(loaded.map_err(|error| FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error })?)
             }
             BackgroundTask::Check(check) => check.run(),
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
@@ -229,16 +252,26 @@ impl<D: Disk + Clone> LaneWorker<D> {
 
     // ---- local snapshots
 
-    fn write(&self, cut: SnapshotSource) -> TaskResult {
+    fn write(&mut self, cut: SnapshotSource) -> TaskResult {
+        self.received = None;
         let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position) {
             Ok(file) => file,
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
         let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(cut.view), Vec::with_capacity(CHUNK_BYTES * 2), true);
+        let mut scrub = TreeScrub::of_contents();
         while more {
             chunk.clear();
-            more = walk.write(CHUNK_BYTES, &mut chunk);
-            let wanted = cut.still.load(Ordering::Relaxed);
+            let written = match mutant!(SnapshotsUnverified) {
+                true => Ok(walk.write(CHUNK_BYTES, &mut chunk)),
+                false => walk.write_verified(CHUNK_BYTES, &mut chunk, &mut scrub),
+            };
+            if let Err(damage) = written {
+                mark!("snapshot of a corrupt tree discarded");
+                tracing::error!(zxid = %cut.position.zxid, error = %damage, "discarding a snapshot: the tree in memory is corrupt");
+            }
+            more = written == Ok(true);
+            let wanted = written.is_ok() && cut.still.load(Ordering::Relaxed);
             let pushed = if wanted { file.push(&chunk) } else { Ok(()) };
             if !wanted || pushed.is_err() {
                 report_leftover(file.abandon());
@@ -283,9 +316,29 @@ impl<D: Disk + Clone> LaneWorker<D> {
         Ok(TaskResult::PieceStored { pointer, end: None })
     }
 
+    /// Loads a received snapshot before it replaces the log. Its checksums prove only that it is what the sender wrote.
+    fn verify(&mut self, pointer: SnapshotPointer, cluster: u128, hash_seed: u64) -> Result<TaskResult, FatalDiskError> {
+        match load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ()) {
+            Ok(state) => {
+                self.received = Some((pointer, Box::new(state)));
+                return Ok(TaskResult::SnapshotVerified(pointer));
+            }
+            Err(LoadError::Records(error)) => {
+                if self.rejected.replace(pointer) != Some(pointer) {
+                    tracing::error!(zxid = %pointer.position.zxid, %error, "rejecting the leader's corrupt snapshot; restart the leader");
+                }
+            }
+            Err(LoadError::File(SnapshotFileError::Io(errno))) if !errno.is_failure() => {}
+            Err(error) => return Err(FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error }),
+        }
+        report_leftover(self.disk.remove(&pointer.file_name()));
+        Ok(TaskResult::PieceStored { pointer, end: None })
+    }
+
     /// Stores a chunk and returns the offset of the next one.
     fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotFileError> {
         if offset == 0 {
+            self.received = None;
             self.incoming = Some(IncomingSnapshot::create(self.disk.clone(), cluster, pointer)?);
         }
         let file = self.incoming.as_mut().filter(|file| file.pointer() == pointer).ok_or(SnapshotFileError::Misplaced(0))?;

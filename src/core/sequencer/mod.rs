@@ -224,6 +224,11 @@ impl Sequencer {
         self.zab.is_voter()
     }
 
+    /// Returns whether the servers for which `has` holds include a quorum of the voters.
+    pub(crate) fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
+        self.zab.is_quorum(has)
+    }
+
     pub fn standing(&self) -> RoleStatus {
         self.zab.standing()
     }

@@ -45,9 +45,21 @@ pub(super) struct AclLists {
 }
 
 impl AclLists {
+    fn find(&self, id: u32) -> Option<&InternedAcl> {
+        self.parts.get(id as usize / ACLS_PER_PART)?.as_ref()?[id as usize % ACLS_PER_PART].as_ref()
+    }
+
     fn listed(&self, id: u32) -> &InternedAcl {
-        let part = self.parts.get(id as usize / ACLS_PER_PART).and_then(Option::as_ref);
-        part.and_then(|part| part[id as usize % ACLS_PER_PART].as_ref()).expect("a referenced ACL exists")
+        self.find(id).expect("a referenced ACL exists")
+    }
+
+    pub(super) fn contains(&self, id: AclId) -> bool {
+        self.find(id.0).is_some()
+    }
+
+    /// Whether the ACL's entries still have the hash that they were stored with.
+    pub(super) fn is_intact(&self, id: AclId) -> bool {
+        content_hash(self.get(id).iter().map(entry), 0) == self.hash(id)
     }
 
     pub(super) fn get(&self, id: AclId) -> &[Acl] {

@@ -2,8 +2,8 @@
 //!
 //! Prepare has made all decisions and permission checks. Apply executes them and collects results and change notifications on request.
 //!
-//! A change that is inconsistent with the state, such as an update of a missing node, can only come from a faulty leader. Every server
-//! skips it in the same way, including on log replay. Aborting instead would take the whole ensemble down permanently.
+//! A transaction that is inconsistent with the state, such as an update of a missing node, is skipped whole, also on log replay. If the
+//! leader is faulty, every server skips it in the same way. If only this server does, its digest differs and `integrity` replaces it.
 
 use super::ahead::{ChangePrefetcher, path_of};
 use super::heap::{Heap, HeapHandle};
@@ -43,7 +43,7 @@ pub struct ApplyOutput<'t> {
     /// One result per change, or per code of a rejected multi. Empty for session and epoch transactions.
     pub results: Vec<OpResult>,
     pub changes: Vec<NodeChange<'t>>,
-    /// True if the transaction or one of its changes was skipped as inconsistent.
+    /// True if the transaction was skipped as inconsistent.
     pub has_skipped: bool,
 }
 
@@ -219,7 +219,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let id = txn.session.to_native();
         match &txn.op {
             ArchivedOp::Change(change) => self.change(change)?,
-            ArchivedOp::Multi(changes) => self.multi(changes),
+            ArchivedOp::Multi(changes) => self.multi(changes)?,
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
@@ -247,14 +247,14 @@ impl<'t> TxnApplier<'_, '_, 't> {
         Ok(())
     }
 
-    fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) {
+    fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) -> ApplyResult<()> {
+        self.state.check_multi(changes)?;
         let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
         for change in changes {
             ahead.step(self.state);
-            if let Err(why) = self.change(change) {
-                self.skip(why);
-            }
+            self.change(change)?;
         }
+        Ok(())
     }
 
     #[cold]

@@ -17,10 +17,12 @@ mod acl;
 mod ahead;
 mod apply;
 mod digest;
+mod flip;
 mod heap;
 pub(crate) mod index;
 #[cfg(test)]
 mod model;
+mod multi;
 mod nodes;
 mod ordered;
 pub mod owner;
@@ -31,6 +33,7 @@ mod quota_tests;
 mod reap;
 mod removal;
 pub mod replacement;
+mod scrub;
 mod search;
 mod session;
 pub(crate) mod slab;
@@ -43,7 +46,11 @@ mod view;
 
 pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
+#[doc(hidden)]
+pub use flip::BitFlip;
 pub use quota::{Quota, QuotaValues};
+pub use scrub::TreeDamage;
+pub(crate) use scrub::TreeScrub;
 pub use search::SearchResult;
 pub use session::SessionRecord;
 pub use trie::TOGETHER as PREFETCHED_TOGETHER;

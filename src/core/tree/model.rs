@@ -440,7 +440,7 @@ proptest! {
             if held.len() > 5 {
                 let (then, view) = held.remove(i % 5).unwrap();
                 then.assert_view_equals(&view);
-                prop_assert_eq!(view.digest(), Some(view.compute_digest()));
+                prop_assert_eq!((view.digest(), view.scrub()), (Some(view.compute_digest()), Ok(())));
             }
         }
         drop(state);

@@ -108,6 +108,12 @@ impl<'a> NodeBlock<'a> {
         NodeHeader { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
     }
 
+    /// Whether the header, the name and the data lie within the block. Only memory corruption makes this false.
+    pub(super) fn is_well_formed(self) -> bool {
+        let has_header = self.words.len() > PLAIN_WORDS && (!self.is_changed() || self.words.len() > CHANGED_WORDS);
+        has_header && self.name_range().end + self.data_bytes() as usize <= self.rest().len()
+    }
+
     pub(super) fn parent(self) -> u32 {
         self.words[2] as u32
     }

@@ -19,6 +19,7 @@ mod load;
 mod walk;
 
 pub use load::{SnapshotLoadError, SnapshotLoader};
+pub(super) use walk::IdSet;
 pub use walk::SnapshotEncoder;
 
 use super::session::SessionRecord;

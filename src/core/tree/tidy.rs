@@ -122,7 +122,7 @@ mod tests {
         }
         assert!(steps > 10, "compaction took several steps");
         let digest = held.digest();
-        assert_eq!(Some(held.compute_digest()), digest);
+        assert_eq!((Some(held.compute_digest()), held.scrub(), state.scrub()), (digest, Ok(()), Ok(())));
         drop(held);
         (0..50).for_each(|_| drop(state.publish()));
         assert!(state.resident_bytes() < before / 3, "{} of {before} bytes", state.resident_bytes());

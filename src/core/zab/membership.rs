@@ -78,6 +78,11 @@ impl Zab {
         has_all || mutant!(VotesBeforeCaughtUp)
     }
 
+    /// Whether `has` holds for a quorum of every membership in effect.
+    pub(crate) fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
+        self.voters.is_quorum(has)
+    }
+
     /// Whether a reconfiguration is in flight.
     pub fn changes_members(&self) -> bool {
         self.voters.changes()

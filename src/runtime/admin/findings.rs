@@ -116,6 +116,8 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
     }
     match () {
         () if status.data_loss.is_some() => "data loss".into(),
+        () if status.integrity.corruption.is_some() => "corrupt".into(),
+        () if !status.integrity.differs_from.is_empty() => "data differs".into(),
         () if !status.serving && learner.is_none() => "looking for a leader".into(),
         () if learner.is_some_and(|learner| !learner.synced) || !status.serving => "catching up".into(),
         () if learner.is_some_and(|learner| learner.is_voter && !learner.counts) => "no vote yet: it has a new disk".into(),
@@ -199,6 +201,9 @@ impl FindingList {
                 obstacle => format!("Reason: {obstacle}."),
             };
             self.add(Severity::Warning, what, advice);
+        }
+        for (severity, what, advice) in status.integrity.problems(name, status.now_ms) {
+            self.add(severity, what, advice);
         }
         if let Some(disk) = status.fullest_disk() {
             self.disk(name, disk);

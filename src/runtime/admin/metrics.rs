@@ -4,6 +4,7 @@
 
 use super::escape::Label;
 use super::history::LatencyWindow;
+use super::integrity::IntegrityStatus;
 use super::{CertificateStatus, Latency, Learner, LimitCounters, ReplicationStats, ServerMode, ServerStats, metric_help};
 use falconer_core::timing::{LatencyHistogram, WriteStage};
 use falconer_wire::operation::Operation;
@@ -67,6 +68,7 @@ pub fn all(stats: &ServerStats) -> Vec<Metric> {
     list.limits(&stats.limits);
     list.feed(&stats.feed);
     list.resources(stats);
+    list.integrity(&stats.integrity);
     stats.certificate.iter().for_each(|certificate| list.certificate(certificate));
     stats.audit_lost.iter().for_each(|lost| list.add_own("audit_lines_lost", MetricValue::Counter(*lost)));
     list.window("10s", &stats.windows.ten_seconds);
@@ -164,6 +166,15 @@ impl MetricList {
         self.add_own("feed_rebuilds", MetricValue::Counter(feed.rebuilds));
         self.add_own("watch_replays", MetricValue::Counter(feed.replays));
         self.add_own("watch_replays_failed", MetricValue::Counter(feed.replays_failed));
+    }
+
+    fn integrity(&mut self, status: &IntegrityStatus) {
+        self.add_own("scrubs_passed", MetricValue::Counter(status.scrubs_passed));
+        self.add_own("scrub_duration_ms", MetricValue::Gauge(status.scrub_ms));
+        self.add_own("digests_confirmed", MetricValue::Counter(status.digests_confirmed));
+        self.add_own("differing_peers", MetricValue::Gauge(status.differs_from.len() as u64));
+        self.add_own("tree_corrupt", MetricValue::Gauge(u64::from(status.corruption.is_some())));
+        self.add_own("tree_repairs", MetricValue::Counter(status.last_repair.as_ref().map_or(0, |last| last.count)));
     }
 
     fn certificate(&mut self, certificate: &CertificateStatus) {

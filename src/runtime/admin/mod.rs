@@ -12,6 +12,7 @@ pub(crate) mod feed_events;
 pub mod findings;
 pub mod fourletter;
 pub mod history;
+pub mod integrity;
 pub mod membership;
 mod metric_help;
 pub mod metrics;
@@ -92,6 +93,7 @@ pub struct ServerStats {
     pub ephemeral_count: u64,
     /// Committed changes that were skipped because they were inconsistent with the tree.
     pub skipped_changes: u64,
+    pub integrity: integrity::IntegrityStatus,
     /// Total size of all paths and data.
     pub data_bytes: u64,
     /// Numbers of global sessions and of sessions local to this server.

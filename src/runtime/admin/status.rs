@@ -2,6 +2,7 @@
 //!
 //! Any client may send `stts`, so the status holds only operational stats, addresses and the membership, and no node data.
 
+use super::integrity::IntegrityStatus;
 use super::{CertificateStatus, Learner, MemoryParts, ServerMode, ServerStats, VERSION};
 use falconer_core::sequencer::PendingListChange;
 use falconer_wire::zxid::Zxid;
@@ -60,6 +61,7 @@ pub struct ServerStatus {
     /// Describes committed writes that this server has and the ensemble has lost.
     pub data_loss: Option<String>,
     pub list_change: Option<ListChangeStatus>,
+    pub integrity: IntegrityStatus,
 }
 
 /// An edited server list that has not taken effect.
@@ -178,6 +180,7 @@ impl ServerStatus {
             client_port: stats.settings.client_port.or(stats.settings.secure_client_port),
             data_loss: replication.data_loss,
             list_change: replication.list_change,
+            integrity: stats.integrity.clone(),
         }
     }
 

@@ -46,6 +46,7 @@ impl Config {
                 snapshot_txns: 100_000,
                 snapshot_log_kb: 4 << 20,
                 snapshots_retained: 3,
+                scrub_interval_ms: 10_000,
             },
             replication: ReplicationConfig {
                 election_timeout_ms: 300,

@@ -200,6 +200,8 @@ pub struct DataDirConfig {
     pub snapshot_log_kb: u64,
     /// Number of snapshots to keep, at least 3. Older snapshots and the log that only they need are deleted.
     pub snapshots_retained: u32,
+    /// Minimum pause between two scrubs of the tree. 0: no periodic scrubs and no digest comparisons.
+    pub scrub_interval_ms: u64,
 }
 
 /// Replication within an ensemble. A standalone server ignores these settings.

@@ -357,6 +357,14 @@ pub static SETTINGS: &[Setting] = &[
         |c| u64::from(c.data.snapshots_retained),
     ),
     number_setting(
+        "data.scrub_interval_ms",
+        "",
+        "Minimum pause between two scrubs, which check the tree in memory for corruption. A large tree gets longer pauses. 0: no periodic scrubs, and no digest comparisons with other servers.",
+        (0, 86_400_000),
+        |c, n| c.data.scrub_interval_ms = n,
+        |c| c.data.scrub_interval_ms,
+    ),
+    number_setting(
         "replication.election_timeout_ms",
         "",
         "The minimum time that a follower waits for its leader before starting an election. On slow networks the timeout grows by itself, up to `syncLimit`.",

@@ -9,14 +9,13 @@ mod standing;
 use crate::background::BackgroundThreads;
 use crate::commit_ring::CommitProducer;
 use crate::control::{CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared};
-use crate::lifecycle::{LifecycleEvent, die, give_up};
+use crate::lifecycle::{LifecycleEvent, die, restart};
 use crate::links::{DurableClusterState, PeerAddress, PeerLink, SharedClusterState};
-use crate::logging;
 use crate::mesh::{ByteConsumer, SlotProducer};
-use crate::os::files::{FileDisk, FilesError};
-use crate::os::sys;
+use crate::os::files::FileDisk;
 use crate::peer_queries::{IncomingQuery, PeerQueryMessage, QueryAction};
 use crate::peers::PeerLinkDriver;
+use crate::repair;
 use crate::ring::{IoEvent, IoRing, WRITES_MAX, WriteTarget};
 use cores::{BEHIND_MS, ResponseLane};
 use falconer_core::handoff::committed::CommittedBatch;
@@ -32,8 +31,6 @@ use standing::RoleTracker;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::{AsRawFd, RawFd};
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -85,6 +82,8 @@ pub struct PipelineDriver {
     standalone: bool,
     role_tracker: RoleTracker,
     next_wake_lagging_ms: u64,
+    /// Shutdown has been requested.
+    is_stopping: bool,
     drained: bool,
 }
 
@@ -142,6 +141,7 @@ impl PipelineDriver {
             standalone: alone,
             role_tracker: RoleTracker::default(),
             next_wake_lagging_ms: 0,
+            is_stopping: false,
             drained: false,
         }
     }
@@ -171,6 +171,12 @@ impl PipelineDriver {
         }
         self.wake_lagging(ring, now);
         self.drive_links(ring, now);
+        if let Some(view) = self.pipeline.next_scrub(now) {
+            self.background.scrub(view);
+        }
+        if let Some((corruption, allowed)) = self.pipeline.repair().filter(|_| !self.is_stopping) {
+            repair::restart_corrupt_server(&self.disk, corruption, allowed, now.wall_ms);
+        }
     }
 
     // ---- effects
@@ -184,15 +190,7 @@ impl PipelineDriver {
                 PipelineEffect::Disconnect { peer, why } => self.peers().disconnect(peer, why),
                 PipelineEffect::Work(task) => self.background.send(task),
                 PipelineEffect::TellAll(order) => self.server.post_all(|| CoreMessage::Order(order.clone())),
-                PipelineEffect::SetAside => {
-                    self.disk.condemn().unwrap_or_else(|error| match &error {
-                        FilesError::Io { error: cause, .. } if cause.raw_os_error().is_some_and(|code| !Errno(code).is_failure()) => {
-                            give_up(&error)
-                        }
-                        _ => die(&error),
-                    });
-                    restart("the data files will be quarantined and the data fetched from the other servers");
-                }
+                PipelineEffect::SetAside => repair::restart_in_quarantine(&self.disk),
                 PipelineEffect::StartAgain if self.pipeline.is_installing() => {
                     restart("the leader's snapshot does not fit in memory next to the old tree")
                 }
@@ -292,6 +290,7 @@ impl PipelineDriver {
         report.log = Log { sessions_expired: self.pipeline.node().sessions_expired(), ..self.pipeline.timeline().log().clone() };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.local_sessions = self.pipeline.node().local_sessions() as u64;
+        report.integrity = self.pipeline.integrity_stats();
         report.waits = Some(self.pipeline.node().waits());
         report.quota_refusals = self.pipeline.node().quota_refusals().clone();
         report.linked = self.peers.as_ref().map(PeerLinkDriver::addresses).unwrap_or_default();
@@ -303,7 +302,11 @@ impl PipelineDriver {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.done(done, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
-            PipelineMessage::Stop => self.pipeline.stop(now),
+            PipelineMessage::Scrubbed { zxid, result, took_ms } => self.pipeline.scrubbed(zxid, result, took_ms, now),
+            PipelineMessage::Stop => {
+                self.is_stopping = true;
+                self.pipeline.stop(now);
+            }
             PipelineMessage::Answered => self.pipeline.answered(now),
             PipelineMessage::Swapped => self.pipeline.swapped(now),
             // The requester may be gone.
@@ -350,20 +353,10 @@ impl PipelineDriver {
 
     /// During shutdown, notifies the main thread once all work has drained.
     pub fn settle(&mut self) {
-        if !self.drained && self.pipeline.is_settled() {
+        if self.is_stopping && !self.drained && self.pipeline.is_settled() {
             self.drained = true;
             // The main thread may have timed out.
             let _ = self.milestones.send(LifecycleEvent::Settled);
         }
     }
-}
-
-/// Re-executes this program in the same process.
-fn restart(why: &str) -> ! {
-    logging::say(format_args!("restarting: {why}"));
-    // The new program inherits this thread's affinity, and would otherwise run on one CPU.
-    let error = sys::stay_on(&sys::allowed_cpus())
-        .and_then(|()| std::env::current_exe())
-        .map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
-    give_up(&error.unwrap_or_else(|error| error))
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::process::{PendingLogWrite, ThreadNotice};
+use falconer_core::integrity::is_digest_frame;
 use falconer_core::log::disk::Errno;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
 use falconer_core::sequencer::ListAnnouncement;
@@ -68,7 +69,8 @@ impl World {
         }
         let frame = &encoded.to_frame();
         assert_eq!(frame_len(frame), Ok(Some(frame.len())), "servers send complete frames");
-        let message = (frame[4] != ListAnnouncement::KIND).then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
+        let is_extension = frame[4] == ListAnnouncement::KIND || is_digest_frame(&frame[4..]);
+        let message = (!is_extension).then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);
             self.on_forward(server, peer, message);

@@ -19,14 +19,14 @@ impl World {
         }
         let fault = self.plan.faults[index].1;
         let kind = self.strike_process(fault).or_else(|| self.strike_network(fault)).or_else(|| self.strike_disk(fault, index));
-        let kind = kind.or_else(|| self.strike_slowness(fault, index));
+        let kind = kind.or_else(|| self.strike_slowness(fault, index)).or_else(|| self.strike_memory(fault, index));
         if let Some(kind) = kind.or_else(|| self.strike_as_operator(fault, index)) {
             *self.report.faults.entry(kind).or_default() += 1;
         }
     }
 
     /// Resolves a fault's target. 0 means the leader of the highest epoch.
-    fn fault_target(&self, server: u16) -> Option<u16> {
+    pub(super) fn fault_target(&self, server: u16) -> Option<u16> {
         if server > 0 {
             return Some(server);
         }
@@ -482,6 +482,7 @@ impl World {
                 .iter()
                 .any(|(_, fault)| matches!(fault, SimFault::RollBack { .. } | SimFault::RestoreVolumes { .. })),
             rollback_protection: self.plan.rollback_protection,
+            scrubs: self.plan.scrubs && self.machines[&server].reads == version::NEWEST,
             edits_list: self.plan.edited_list().is_some(),
             seed: self.plan.seed ^ u64::from(server) << 32,
         };
@@ -517,7 +518,7 @@ impl World {
         }
         self.invariants.has_disk(server, found.superblock.incarnation);
         for shard in process.shards.iter().filter(|_| is_current) {
-            agree(&mut self.digests, shard.replica.state());
+            self.agree(server, shard.replica.state());
         }
         for shard in 0..process.shards.len() {
             self.wake_shard(&mut process, server, shard, 10);

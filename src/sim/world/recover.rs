@@ -24,7 +24,7 @@ impl World {
         let survivor = Survivor::load(&self.machines[&server].disk, &found, 0).expect("B2: an intact disk loads");
         survivor.members()?;
         self.old_server = old_server.map(|server| OldServer { server, promise: self.inspect_stopped(server).promise() });
-        agree(&mut self.digests, survivor.state());
+        self.agree(server, survivor.state());
         self.digests.clear();
 
         let (kept, wall_ms) = (survivor.state().applied(), self.clock(server).wall_ms);

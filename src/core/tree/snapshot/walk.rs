@@ -1,16 +1,16 @@
 //! Encodes a published view as a snapshot, in chunks. It can run on any thread while later transactions are applied.
 
 use super::{encode_acl, encode_end, encode_head, encode_node, encode_session};
-use crate::tree::{AclId, TreeView};
+use crate::tree::{AclId, TreeDamage, TreeScrub, TreeView};
 use std::sync::Arc;
 
 /// A bit set of ids.
 #[derive(Default)]
-struct IdSet(Vec<u64>);
+pub(in crate::tree) struct IdSet(Vec<u64>);
 
 impl IdSet {
     /// Adds `at` and returns whether it was new.
-    fn insert(&mut self, at: u32) -> bool {
+    pub(in crate::tree) fn insert(&mut self, at: u32) -> bool {
         let (word, bit) = (at as usize / 64, 1 << (at % 64));
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
@@ -49,17 +49,35 @@ impl SnapshotEncoder {
 
     /// Appends whole records until `out` holds at least `bytes`. Returns false once the snapshot is complete.
     pub fn write(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
+        while out.len() < bytes && self.step(out) {}
+        !matches!(self.next, EncoderPosition::Done)
+    }
+
+    /// Like [`SnapshotEncoder::write`], but verifies each part of the tree just before encoding it, and the digest at the end. Pass the
+    /// same `scrub` to every call. After an error, the records written so far must be discarded.
+    pub(crate) fn write_verified(&mut self, bytes: usize, out: &mut Vec<u8>, scrub: &mut TreeScrub) -> Result<bool, TreeDamage> {
         while out.len() < bytes {
-            self.next = match self.next {
-                EncoderPosition::Head => {
-                    encode_head(out, self.view.applied());
-                    EncoderPosition::Nodes(0)
-                }
-                EncoderPosition::Nodes(at) => self.part(at, out).map_or(EncoderPosition::Sessions(None), EncoderPosition::Nodes),
-                EncoderPosition::Sessions(after) => self.session(after, out),
-                EncoderPosition::Done => return false,
-            };
+            if let EncoderPosition::Nodes(at) = self.next {
+                scrub.part(&self.view, at)?;
+            }
+            if !self.step(out) {
+                return scrub.finish(&self.view).map(|()| false);
+            }
         }
+        Ok(true)
+    }
+
+    /// Appends the next few records. Returns false once the snapshot is complete.
+    fn step(&mut self, out: &mut Vec<u8>) -> bool {
+        self.next = match self.next {
+            EncoderPosition::Head => {
+                encode_head(out, self.view.applied());
+                EncoderPosition::Nodes(0)
+            }
+            EncoderPosition::Nodes(at) => self.part(at, out).map_or(EncoderPosition::Sessions(None), EncoderPosition::Nodes),
+            EncoderPosition::Sessions(after) => self.session(after, out),
+            EncoderPosition::Done => EncoderPosition::Done,
+        };
         !matches!(self.next, EncoderPosition::Done)
     }
 

@@ -1,0 +1,68 @@
+//! Decides when to scrub. One scrub runs at a time, and the pause after it grows with its duration, which bounds the CPU time.
+
+/// A periodic scrub waits this many times the duration of the last one, so it uses at most 2% of a core.
+const PERIODIC_REST_FACTOR: u64 = 49;
+/// The same for a scrub that was requested on suspicion: at most 20% of a core.
+const REQUESTED_REST_FACTOR: u64 = 4;
+
+pub(crate) struct ScrubSchedule {
+    /// 0: only on request.
+    interval_ms: u64,
+    periodic_ms: u64,
+    rested_ms: u64,
+    is_requested: bool,
+    is_running: bool,
+}
+
+impl ScrubSchedule {
+    pub fn new(interval_ms: u64, now_ms: u64) -> ScrubSchedule {
+        ScrubSchedule { interval_ms, periodic_ms: now_ms + interval_ms, rested_ms: now_ms, is_requested: false, is_running: false }
+    }
+
+    /// Asks for a scrub that starts after this call.
+    pub fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// Returns whether a scrub is due, and if so counts it as running.
+    pub fn start(&mut self, now_ms: u64) -> bool {
+        let is_due = self.is_requested && now_ms >= self.rested_ms || self.interval_ms > 0 && now_ms >= self.periodic_ms;
+        if self.is_running || !is_due {
+            return false;
+        }
+        (self.is_requested, self.is_running) = (false, true);
+        true
+    }
+
+    pub fn finish(&mut self, took_ms: u64, now_ms: u64) {
+        self.is_running = false;
+        self.periodic_ms = now_ms + self.interval_ms.max(took_ms * PERIODIC_REST_FACTOR);
+        self.rested_ms = now_ms + took_ms * REQUESTED_REST_FACTOR;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_scrub_is_followed_by_a_long_pause() {
+        let mut schedule = ScrubSchedule::new(1000, 0);
+        assert!(!schedule.start(999) && schedule.start(1000) && !schedule.start(5000));
+        schedule.finish(1, 5000);
+        assert!(!schedule.start(5999) && schedule.start(6000));
+        schedule.finish(1000, 7000);
+        assert!(!schedule.start(55_999) && schedule.start(56_000));
+        schedule.request();
+        schedule.finish(1000, 57_000);
+        assert!(!schedule.start(60_999) && schedule.start(61_000));
+    }
+
+    #[test]
+    fn without_an_interval_only_requests_start_a_scrub() {
+        let mut schedule = ScrubSchedule::new(0, 0);
+        assert!(!schedule.start(1 << 40));
+        schedule.request();
+        assert!(schedule.start(1 << 40));
+    }
+}

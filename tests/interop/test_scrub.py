@@ -1,0 +1,296 @@
+"""One byte changes in the memory of a server that the test has started. The server must notice, stop serving and repair itself, and no
+acknowledged write may be lost. The cases with release 0.1.0 need FALCONER_OTHER_BIN (`.ci/long upgrade`).
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import threading
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import servers
+import wire
+from kazoo.exceptions import KazooException
+from sessions import end, kazoo_client
+
+pytestmark = pytest.mark.falconer_only("ZooKeeper does not repair itself")
+
+NAME, VALUE = "victim", b"a value that must not change"
+PATH = f"/{NAME}"
+OFTEN_MS, RARELY_MS = 200, 3_600_000
+OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
+
+
+def with_old_release(test):
+    return pytest.mark.may_skip("belongs to .ci/long")(pytest.mark.skipif(not OLD_BINARY, reason="needs FALCONER_OTHER_BIN")(test))
+
+
+def flip(server, in_name=False):
+    """Changes one byte of the node at PATH. Only the tree stores a name between its length and its data."""
+    block = bytes([len(NAME)]) + NAME.encode() + VALUE
+    wire.eventually(lambda: read(server) == VALUE)
+    maps = re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 ", Path(f"/proc/{server.pid}/maps").read_text(), re.MULTILINE)
+    regions = sorted((int(stop, 16) - int(start, 16), int(start, 16)) for start, stop in maps)
+    memory = os.open(f"/proc/{server.pid}/mem", os.O_RDWR)
+    try:
+        for size, start in regions:
+            try:
+                contents = os.pread(memory, min(size, 64 << 20), start)
+            except OSError:
+                continue
+            offsets = [match.start() + 1 if in_name else match.end() - 1 for match in re.finditer(re.escape(block), contents)]
+            for offset in offsets:
+                os.pwrite(memory, bytes([contents[offset] ^ 1]), start + offset)
+            if offsets:
+                return
+    finally:
+        os.close(memory)
+    raise AssertionError("the node is not in the server's memory")
+
+
+@contextmanager
+def connected(target):
+    client = kazoo_client(target)
+    try:
+        yield client
+    finally:
+        end(client)
+
+
+def read(server):
+    with connected(server) as client:
+        client.sync(PATH)
+        return client.get(PATH)[0]
+
+
+def metric(server, name):
+    """Returns None while the server does not serve."""
+    try:
+        found = re.search(rf"^zk_falconer_{name}\t(\d+)$", servers.four_letters(server.port, b"mntr", timeout_s=1), re.MULTILINE)
+    except OSError:
+        return None
+    return found and int(found[1])
+
+
+def wait_for_repair(server):
+    """Returns the server's record of the repair."""
+    wire.eventually(lambda: server.log().count(servers.SERVING) == 2 and metric(server, "tree_repairs") == 1)
+    record = json.loads(servers.four_letters(server.port, b"stts"))["integrity"]["last_repair"]
+    assert (server.data_dir / "damaged-1" / "superblock").exists() == record["quarantined"]
+    return record
+
+
+def scrub_every(server, interval_ms):
+    profile = server.home / "scrub.toml"
+    profile.write_text(f"[data]\nscrub_interval_ms = {interval_ms}\n")
+    server.flags += ["--profile", str(profile)]
+    return server
+
+
+def run_old_release(server):
+    server.falconer_command = lambda: [OLD_BINARY, "serve", str(server.write_config(server.settings)), "--shards", "1"]
+    return server
+
+
+def upgrade(server):
+    server.terminate()
+    del server.falconer_command
+    return server.spawn()
+
+
+def create_victim(target):
+    with connected(target) as client:
+        client.create(PATH, VALUE)
+
+
+def write_a_snapshot(server):
+    """Needs snapCount=20."""
+    with connected(server) as client:
+        for _ in range(30):
+            client.create("/filler-", sequence=True)
+    wire.eventually(lambda: snapshots_written(server) > 0)
+
+
+def snapshots_written(server):
+    return int(re.search(r"^zk_cnt_snapshottime\t(\d+)$", servers.four_letters(server.port, b"mntr"), re.MULTILINE)[1])
+
+
+@pytest.fixture
+def make_ensemble():
+    made = []
+
+    def make(count, interval_ms, old=0, settings=servers.QUICK):
+        made.append(servers.Ensemble(count, settings))
+        for index, server in enumerate(made[-1].servers):
+            run_old_release(server) if index < old else scrub_every(server, interval_ms)
+        create_victim(made[-1].start())
+        return made[-1]
+
+    yield make
+    for ensemble in made:
+        print(ensemble.logs())
+        ensemble.remove()
+
+
+def followers(ensemble):
+    leader = ensemble.leader()
+    return [server for server in ensemble.servers if server is not leader]
+
+
+@contextmanager
+def writes_that_must_survive(target):
+    """Creates nodes in the background, and checks afterwards that each acknowledged one exists."""
+    acknowledged, stop = [], threading.Event()
+
+    def write(client):
+        while not stop.wait(0.002):
+            try:
+                acknowledged.append(client.create("/written/n-", sequence=True).rpartition("/")[2])
+            except KazooException:
+                continue
+
+    with connected(target) as client:
+        client.create("/written")
+        writer = threading.Thread(target=write, args=(client,), daemon=True)
+        writer.start()
+        try:
+            wire.eventually(lambda: acknowledged)
+            yield
+            before = len(acknowledged)
+            wire.eventually(lambda: len(acknowledged) > before)
+        finally:
+            stop.set()
+        writer.join(30)
+        assert "LOST" not in client.states
+    for server in getattr(target, "servers", [target]):
+        if server.alive():
+            with connected(server) as client:
+                client.sync("/written")
+                assert set(acknowledged) <= set(client.get_children("/written"))
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensemble, role):
+    ensemble = make_ensemble(3, OFTEN_MS)
+    victim = ensemble.leader() if role == "leader" else followers(ensemble)[0]
+    with writes_that_must_survive(ensemble):
+        wire.eventually(lambda: all(metric(server, "digests_confirmed") and metric(server, "scrubs_passed") for server in ensemble.servers))
+        flip(victim)
+        record = wait_for_repair(victim)
+    assert record["quarantined"] and "failed its scrub" in record["cause"]
+    assert [read(server) for server in ensemble.servers] == [VALUE] * 3
+    assert [metric(server, "tree_repairs") for server in ensemble.servers if server is not victim] == [0, 0]
+    command = [servers.BINARY, "status", "--server", ensemble.leader().hosts]
+    status = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    print(status.stdout)
+    assert status.returncode == 1 and "quarantined its files" in status.stdout
+    (victim.data_dir / "repairs.json").unlink()
+    assert "quarantined" not in subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
+
+
+def test_a_leader_that_is_outvoted_resynchronises_without_a_scrub(make_ensemble):
+    ensemble = make_ensemble(3, RARELY_MS)
+    leader = ensemble.leader()
+    flip(leader)
+    with connected(followers(ensemble)[0]) as client:
+        # This subtracts the hash of the corrupt data from the leader's digest.
+        client.set(PATH, b"new")
+    record = wait_for_repair(leader)
+    assert record["quarantined"] and "differs from that of a quorum" in record["cause"]
+    assert read(leader) == b"new"
+
+
+def test_a_follower_that_alone_skips_a_multi_resynchronises(make_ensemble):
+    ensemble = make_ensemble(3, RARELY_MS)
+    follower = followers(ensemble)[0]
+    flip(follower, in_name=True)
+    with connected(ensemble.leader()) as client:
+        multi = client.transaction()
+        multi.create("/first")
+        multi.set_data(PATH, b"new")
+        multi.commit()
+    assert wait_for_repair(follower)["quarantined"] and "skipping a change" in follower.log()
+    assert read(follower) == b"new"
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_corrupt_server_that_the_quorum_needs_keeps_its_log_and_its_vote(make_ensemble, count):
+    ensemble = make_ensemble(count, OFTEN_MS)
+    leader = ensemble.leader()
+    for server in followers(ensemble)[1:]:
+        server.kill()
+    with writes_that_must_survive(ensemble):
+        flip(leader)
+        assert not wait_for_repair(leader)["quarantined"]
+    assert read(leader) == VALUE
+
+
+def test_a_standalone_server_reloads_its_files(make_server):
+    server = scrub_every(make_server(), OFTEN_MS).start()
+    create_victim(server)
+    with writes_that_must_survive(server):
+        flip(server)
+        assert not wait_for_repair(server)["quarantined"]
+    assert read(server) == VALUE
+
+
+def test_a_snapshot_of_a_corrupt_tree_is_discarded(make_server):
+    server = scrub_every(make_server({**servers.QUICK, "snapCount": 20}), 0).start()
+    create_victim(server)
+    flip(server)
+    assert read(server) != VALUE
+    with writes_that_must_survive(server):
+        wait_for_repair(server)
+    assert "discarding a snapshot" in server.log() and "corrupt snapshot" not in server.log()
+    assert read(server) == VALUE
+
+
+@with_old_release
+@pytest.mark.parametrize("old", [1, 2])
+def test_a_mixed_ensemble_raises_no_false_alarm_and_repairs_a_real_fault(make_ensemble, old):
+    ensemble = make_ensemble(3, OFTEN_MS, old=old)
+    new = ensemble.servers[-1]
+    with writes_that_must_survive(ensemble):
+        wire.eventually(lambda: metric(new, "scrubs_passed") > 10)
+        assert (metric(new, "differing_peers"), metric(new, "digests_confirmed") > 0) == (0, old == 1)
+        flip(new)
+        # The old release cannot confirm that it holds the log.
+        assert not wait_for_repair(new)["quarantined"]
+    wire.eventually(lambda: len({servers.four_letters(server.port, b"hash") for server in ensemble.servers}) == 1)
+    assert "malformed" not in ensemble.logs()
+
+
+@with_old_release
+def test_a_corrupt_snapshot_of_the_old_release_is_bypassed_at_startup(make_server):
+    server = run_old_release(make_server({**servers.QUICK, "snapCount": 20})).start()
+    create_victim(server)
+    flip(server)
+    write_a_snapshot(server)
+    upgrade(server)
+    wire.eventually(server.serves)
+    assert read(server) == VALUE and list(server.data_dir.glob("corrupt-snapshot.*"))
+
+
+@with_old_release
+def test_a_corrupt_snapshot_from_an_old_leader_is_rejected(make_ensemble):
+    ensemble = make_ensemble(3, OFTEN_MS, old=3, settings={**servers.QUICK, "snapCount": 20})
+    leader, wiped = ensemble.leader(), followers(ensemble)[0]
+    flip(leader)
+    with connected(leader) as client:
+        # Enough log that the leader no longer has its beginning.
+        for _ in range(700):
+            client.set("/", b"x" * 1_000_000)
+    wiped.terminate()
+    shutil.rmtree(wiped.data_dir)
+    wiped.data_dir.mkdir()
+    (wiped.data_dir / "myid").write_text(f"{ensemble.servers.index(wiped) + 1}\n")
+    upgrade(wiped)
+    wire.eventually(lambda: "rejecting the leader's corrupt snapshot" in wiped.log())
+    upgrade(leader)
+    for server in (wiped, leader):
+        ensemble.wait_until_serving(server)
+    assert [read(server) for server in ensemble.servers] == [VALUE] * 3
