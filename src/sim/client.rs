@@ -102,6 +102,8 @@ pub struct SimClient {
     pub swarm: RequestMix,
     /// Asks for the longest session timeout, so that it waits for the response to a large write.
     pub(crate) is_patient: bool,
+    /// Declines a read-only session, which the checker does not model.
+    pub(crate) must_write: bool,
     id: u64,
     dice: SimRng,
     manners: Misbehaviours,
@@ -152,6 +154,7 @@ impl SimClient {
             tally: SimClientStats::default(),
             swarm: RequestMix::roll(focus, id, &mut dice),
             is_patient: false,
+            must_write: false,
             id,
             manners: Misbehaviours::roll(focus, &mut dice),
             linearizable_reads,
@@ -254,7 +257,7 @@ impl SimClient {
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
         let timeout_ms = if self.is_patient { 60_000 } else { *self.dice.pick(&[4000, 4000, 2500, 100, 60_000]) };
-        let read_only = *self.dice.pick(&[None, Some(false), Some(true)]);
+        let read_only = *self.dice.pick(&[None, Some(false), Some(!self.must_write)]);
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: self.last_zxid.into(),
@@ -344,6 +347,13 @@ impl SimClient {
         match self.swarm.ask(class, dice, &self.recent) {
             Some(ask) => self.ask(ask, None, checker, now_ms),
             None => self.use_register(dice, checker, now_ms),
+        }
+    }
+
+    /// Sends the request that sets the quota, unless another is in flight.
+    pub(crate) fn set_quota(&mut self, checker: &mut ClientChecker, now_ms: u64) {
+        if self.attached && !self.closing && self.is_idle() {
+            self.ask(crate::model::quota::request(), None, checker, now_ms);
         }
     }
 

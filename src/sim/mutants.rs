@@ -14,6 +14,8 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("GoesOnAfterFailedWrite", "continues after a failed write"),
     ("ShortageIsFatal", "exits when a write lacks descriptors, memory or disk space"),
     ("SkipsRefusedWrite", "treats a log write that ran out of space as complete"),
+    ("QuotaIgnoresProposals", "checks a quota against the applied usage alone"),
+    ("ReadOnlyGoesBack", "a server without a leader serves a client that has seen a newer state"),
     ("ObserversGetUncommitted", "observers receive uncommitted batches"),
     ("CutsWhoIsAhead", "a relay truncates batches that it does not have yet"),
     ("AnswersAreOvertaken", "an observer publishes a commit ahead of the responses that precede it"),

@@ -183,6 +183,12 @@ pub struct SimPlan {
     /// Servers scrub their trees and compare digests.
     #[serde(default)]
     pub scrubs: bool,
+    /// One subtree has a hard quota.
+    #[serde(default)]
+    pub quota: bool,
+    /// `replication.read_only_mode`.
+    #[serde(default)]
+    pub read_only: bool,
     /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, SimFault)>,
 }
@@ -230,6 +236,8 @@ impl SimPlan {
             wildcards: false,
             rollback_protection: false,
             scrubs: false,
+            quota: false,
+            read_only: false,
             faults: Vec::new(),
         };
         if plan.reconfigures {
@@ -270,6 +278,10 @@ impl SimPlan {
         if plan.scrubs && plan.focus == WorkloadFocus::Everything && scrub_dice.chance(30) {
             plan.focus = WorkloadFocus::LargeTree;
         }
+        // Consumers would see the quota's usage, which changes without a transaction.
+        let is_plain = plan.focus == WorkloadFocus::Everything && plan.consumers == 0 && !plan.is_lastingly_slow();
+        plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
+        plan.read_only = is_plain && plan.voters > 1 && SimRng::new(seed ^ 0x4ead).chance(12);
         plan
     }
 
@@ -396,6 +408,8 @@ impl fmt::Display for SimPlan {
             wildcards,
             rollback_protection,
             scrubs,
+            quota,
+            read_only,
             story,
             ..
         } = self;
@@ -405,7 +419,7 @@ impl fmt::Display for SimPlan {
         )?;
         writeln!(
             f,
-            "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, scrubs {scrubs}, story {story:?}"
+            "election after {election_timeout_ms} ms, epochs of {counter_max} transactions, a snapshot every {snapshot_txns}, clocks {drift_ppm} ppm off, tight {tight}, linearizable reads {linearizable_reads}, local sessions {local_sessions}, observers fed by others {relays}, changes of servers {reconfigures}, founded {founded}, upgrades {upgrades}, spares {spares}, wildcards {wildcards}, rollback protection {rollback_protection}, scrubs {scrubs}, quota {quota}, read-only mode {read_only}, story {story:?}"
         )?;
         self.faults.iter().enumerate().try_for_each(|(n, (at_ms, fault))| writeln!(f, "{n:>4} {at_ms:>7} ms {fault:?}"))
     }

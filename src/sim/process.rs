@@ -62,6 +62,7 @@ pub struct ProcessSettings {
     pub snapshot_txns: u64,
     pub linearizable_reads: bool,
     pub local_sessions: bool,
+    pub(crate) read_only: bool,
     /// See [`ZabConfig::relays`].
     pub relays: bool,
     /// Uses very small queue limits.
@@ -576,6 +577,7 @@ fn replica_config(settings: &ProcessSettings, boot: u32) -> ShardConfig {
         auth: auth_config(),
         linearizable_reads,
         local_sessions,
+        read_only_mode: settings.read_only,
         ..ShardConfig::default()
     }
 }
@@ -620,7 +622,13 @@ fn node_config(settings: &ProcessSettings, boot: u32, known: Option<Members>) ->
         large_step_nodes: if settings.offloads { 1 } else { LARGE_STEP_NODES },
         waiting: waiting_config(settings.tight),
         local: LocalSessionConfig { enabled: settings.local_sessions, upgrading: true, sessions_max: 0 },
-        prepare: PrepareConfig { auth: auth_config(), extended_types_enabled: true, lists_members, ..PrepareConfig::default() },
+        prepare: PrepareConfig {
+            auth: auth_config(),
+            extended_types_enabled: true,
+            enforce_quota: true,
+            lists_members,
+            ..PrepareConfig::default()
+        },
         zab: zab_config(settings, boot, &members),
         members,
         ..SequencerConfig::alone(settings.server, settings.shards)

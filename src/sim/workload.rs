@@ -1,5 +1,5 @@
 //! Generates client requests: every opcode, on few paths so that clients conflict. Each client draws which request classes it uses and how
-//! often (swarm testing). Quotas are left out because the model lacks them.
+//! often (swarm testing).
 
 use crate::ask::{ReconfigSpec, SimNodeData, SimRequest};
 use crate::large_tree;

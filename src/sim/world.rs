@@ -38,6 +38,8 @@ mod effects;
 mod faults;
 mod flips;
 mod operator;
+mod quota;
+mod read_only;
 mod recover;
 mod shortage;
 mod slowness;
@@ -179,6 +181,10 @@ pub struct World {
     net: SimNetwork,
     clients: Vec<clients::ClientSlot>,
     consumers: Vec<consumers::ConsumerSlot>,
+    /// The plan has a quota, which is not in force yet.
+    lacks_quota: bool,
+    /// The read-only client of each server, with that server's incarnation.
+    visitors: BTreeMap<u16, (u64, ConnId)>,
     invariants: InvariantChecker,
     checker: ClientChecker,
     /// No fault is active, so sessions must survive and the leader must not change.
@@ -225,6 +231,8 @@ impl World {
             net: SimNetwork::default(),
             clients: Vec::new(),
             consumers: Vec::new(),
+            lacks_quota: plan.quota,
+            visitors: BTreeMap::new(),
             checker: ClientChecker::new(checker_settings(&plan)),
             quiet: false,
             digests: BTreeMap::new(),
@@ -835,6 +843,8 @@ mod tests {
             shards: 1,
             clients: 5,
             consumers: 0,
+            quota: false,
+            read_only: false,
             focus: WorkloadFocus::Everything,
             duration_ms: end_ms,
             events_max: 200_000,

@@ -65,7 +65,7 @@ impl QuotaEnforcer {
     /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
     pub fn check(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
         let Some(quota) = asker.state.quota(path) else { return Ok(()) };
-        let proposed = self.sums.get(quota.top).copied().unwrap_or_default();
+        let proposed = self.sums.get(quota.top).copied().filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals)).unwrap_or_default();
         let (limits, used) = (quota.limits, quota.used);
         let checks = [
             ("count", growth.nodes, used.count.saturating_add(proposed.nodes), limits.count, limits.count_hard),

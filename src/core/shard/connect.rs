@@ -105,7 +105,9 @@ impl Shard {
         (conn.session, conn.timeout_ms) = (session, timeout_ms);
     }
 
-    pub(super) fn is_writable(&self) -> bool {
+    /// Returns whether the server has a leader with a quorum, as far as this shard knows.
+    #[doc(hidden)]
+    pub fn is_writable(&self) -> bool {
         self.open && !self.quorum_lost
     }
 
@@ -133,7 +135,7 @@ impl Shard {
         let known = self.state.session(request.session);
         let is_unknown = request.session != 0 && known.is_none();
         // Another server may have the zxid or know the session.
-        if request.last_zxid_seen > self.applied || is_unknown && !self.config.local_sessions {
+        if request.last_zxid_seen > self.applied && !falconer_wire::mutant!(ReadOnlyGoesBack) || is_unknown && !self.config.local_sessions {
             return self.close(conn);
         }
         conn.read_only_field = true;

@@ -1,11 +1,12 @@
 //! The reference model of ZooKeeper's tree and sessions, written independently of the server. Nodes keep their versions by zxid, so a read
 //! is checked against the state at its response's zxid. Versions that no response can refer to are dropped.
 //!
-//! Quotas and limits are not modelled; simulated clients do not reach them.
+//! Size limits are not modelled; simulated clients do not reach them.
 
 pub mod access;
 pub(crate) mod feed;
 pub mod old_tree;
+pub(crate) mod quota;
 mod read;
 mod recovery;
 mod write;
@@ -258,7 +259,10 @@ impl Model {
     pub fn each(&self, mut visit: impl FnMut(&str, Option<&[u8]>, &Stat, &[Acl], i64)) {
         for (path, node) in &self.nodes {
             if let Some((_, Some(v))) = node.versions.back() {
-                visit(path, v.data.as_deref(), &v.stat, &v.acl, v.owner);
+                match self.reported_usage(path) {
+                    Some(text) => visit(path, Some(text.as_bytes()), &Stat { data_length: text.len() as i32, ..v.stat }, &v.acl, v.owner),
+                    None => visit(path, v.data.as_deref(), &v.stat, &v.acl, v.owner),
+                }
             }
         }
     }

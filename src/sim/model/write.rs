@@ -279,6 +279,7 @@ impl Model {
                 if self.in_ensemble && path == CONFIG {
                     return Err(Code::BAD_ARGUMENTS);
                 }
+                self.check_quota(path, 0, data.as_ref().map_or(0, Vec::len) as i64 - i64::from(node.stat.data_length))?;
                 node.stat.version = next(node.stat.version, *version)?;
                 node.data = data.as_deref().map(Rc::from);
                 node.stat.data_length = data.as_ref().map_or(0, Vec::len) as i32;
@@ -349,6 +350,7 @@ impl Model {
         if parent.stat.ephemeral_owner != 0 {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
+        self.check_quota(&path, 1, data.as_ref().map_or(0, Vec::len) as i64)?;
         let parent_creates = parent.creates + 1;
         let zxid = self.zxid.into();
         let stat = Stat {

@@ -33,6 +33,7 @@ impl ClientSlot {
             client.behave();
         }
         client.swarm.servers = plan.servers();
+        client.must_write = plan.read_only;
         if plan.reconfigures && id == 0 {
             client.operate();
         }
@@ -60,7 +61,10 @@ impl World {
         let busy_us = if self.plan.is_lastingly_slow() { 200_000 } else { 1000 };
         let next_us = if self.faults_over { 40_000 } else { busy_us } + self.dice.below(8000) as u64;
         self.after(next_us, SimEvent::ClientTurn { client });
-        let now_ms = self.now_ms();
+        if self.plan.read_only {
+            self.visit_read_only();
+        }
+        let (now_ms, awaits_quota) = (self.now_ms(), self.awaits_quota());
         let slot = &mut self.clients[client];
         if slot.client.gives_up(now_ms) {
             return self.cut_client(client);
@@ -72,7 +76,9 @@ impl World {
             return;
         }
         slot.client.tick(&mut self.checker, now_ms);
-        if !self.faults_over {
+        if !self.faults_over && awaits_quota {
+            slot.client.set_quota(&mut self.checker, now_ms);
+        } else if !self.faults_over {
             for _ in 0..1 + self.dice.below(3) {
                 slot.client.act(&mut self.dice, &mut self.checker, now_ms);
             }

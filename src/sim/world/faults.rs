@@ -472,6 +472,7 @@ impl World {
             snapshot_txns: self.plan.snapshot_txns,
             linearizable_reads: self.plan.linearizable_reads,
             local_sessions: self.plan.local_sessions,
+            read_only: self.plan.read_only,
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
