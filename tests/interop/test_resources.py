@@ -285,13 +285,14 @@ def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_l
     restore = run("restore", backup, "--everything", "--yes", "--http", url)
     assert restore.returncode == 1 and "lack the memory" in restore.stderr, restore.stderr + server.log()
     assert "restore rejected" in server.log()
+    with session(server) as client:
+        assert not client.exists("/zookeeper/restore") or client.get_children("/zookeeper/restore") == []
     server.kill()
     with session(server.start()) as client:
         assert len(client.get_children("/")) == kept + 1
         for number in range(kept):
             client.delete(f"/n{number}")
-        # The staged parts go with the session of the rejected restore.
-        wire.eventually(lambda: metric(server, "part_tree_memory_part_bytes") < 5 * MIB, within_s=60)
+        wire.eventually(lambda: metric(server, "part_tree_memory_part_bytes") < 5 * MIB)
     restore = run("restore", backup, "--everything", "--yes", "--http", url)
     assert restore.returncode == 0, restore.stderr + server.log()
     with session(server) as client:

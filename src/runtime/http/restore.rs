@@ -24,7 +24,7 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 /// Capacity, in chunks, of the queues for the upload and for the records converted from it.
@@ -57,16 +57,30 @@ pub async fn restore(call: Call) -> HttpResponse {
 /// Stages the upload and replaces the tree. Returns the zxid of the replacing transaction.
 async fn stage_and_replace(call: &Call) -> Result<Zxid, RestoreError> {
     let (to_reader, pieces) = mpsc::channel(CHUNKS_MAX);
-    let (to_link, mut records) = mpsc::channel(CHUNKS_MAX);
+    let (to_link, records) = mpsc::channel(CHUNKS_MAX);
     tokio::spawn(receive(call.take_body(), call.state.idle_timeout(), to_reader));
     let memory_bytes = call.state.server.plan.memory_bytes;
     let reader = spawn_blocking(move || read(UploadReader { from: pieces, piece: Bytes::new() }, &to_link, memory_bytes));
     let mut link = InternalClient::open(call, SessionTicket::default(), SESSION_MS).map_err(unavailable)?;
-    create_staging_parent(&mut link).await?;
+    let result = replace_with(&mut link, records, reader).await;
+    if result.is_err() {
+        // Frees the staged parts, which may have filled the tree. If the session cannot be closed, it expires.
+        let _ = link.call(&Request::CloseSession).await;
+    }
+    result
+}
+
+/// Stages the `records` and, if their `reader` succeeds, replaces the tree.
+async fn replace_with(
+    link: &mut InternalClient,
+    mut records: mpsc::Receiver<Vec<u8>>,
+    reader: JoinHandle<Result<(), String>>,
+) -> Result<Zxid, RestoreError> {
+    create_staging_parent(link).await?;
     loop {
         match timeout(KEEPALIVE_INTERVAL, records.recv()).await {
             Ok(None) => break,
-            Ok(Some(piece)) => stage_chunk(&mut link, &piece).await?,
+            Ok(Some(piece)) => stage_chunk(link, &piece).await?,
             Err(_) => drop(link.call(&Request::Exists { path: PARTS.into(), watch: false }).await.map_err(unavailable)?),
         }
     }
