@@ -17,6 +17,8 @@ use std::sync::atomic::AtomicBool;
 
 /// The search keeps a change only if it raises the rate by this factor.
 const GAIN_MIN: f64 = 1.05;
+/// A run with fewer operations says nothing about a rate.
+const RUN_OPS_MIN: f64 = 20.0;
 /// The relative resolution of [`knee::find_max`].
 const RESOLUTION: f64 = 1.0 / 16.0;
 
@@ -152,7 +154,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     let measure = |settings: &Settings, round: u32| {
         let server = bench.start(settings)?;
         let at_rate = |rate: f64| {
-            if reference.is_some_and(|reference| rate < reference / 4.0) {
+            if rate < reference.map_or(RUN_OPS_MIN / load.duration.as_secs_f64(), |reference| reference / 4.0) {
                 return Err(PlanError::NoRate { rate, why: String::new() });
             }
             let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: load.arrivals };
@@ -164,6 +166,13 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         let offset = 1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds);
         let rate = match knee::find_max(0.7 * reference.unwrap_or(saturated.ops_per_s) * offset, &options.goal, at_rate) {
             Err(PlanError::NoRate { .. }) if reference.is_some() => 0.0,
+            Err(PlanError::NoRate { .. }) if invalid_runs * 2 > runs => {
+                let text = format!("the generator was the bottleneck in {invalid_runs} of {runs} runs; raise -t or use an idle machine");
+                return Err(PlanError::Refused(text));
+            }
+            Err(PlanError::NoRate { .. }) => {
+                return Err(PlanError::Refused(format!("the default settings meet {} at no rate; relax --goal", options.goal)));
+            }
             found => found?.ops_per_s,
         };
         reference.get_or_insert(rate);
