@@ -6,6 +6,7 @@ use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, KerberosTokenState, SaslState, split_header};
 use super::scheduler::WaitReason;
 use super::{Shard, ShardAction};
+use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::{acl, cost};
 use falconer_auth::kerberos::{FIRST_BYTE, KerberosStep};
@@ -50,7 +51,7 @@ impl Shard {
 
     /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only what everyone may read.
     pub fn anonymize(&mut self, id: ConnId) {
-        self.with_conn(id, |_, conn| conn.ids = Rc::default());
+        self.with_conn(id, |_, conn| conn.ids = Rc::new(Identities::new(Vec::new())));
     }
 
     /// Adds identities to the connection. If they would exceed its limit, changes nothing and returns their total size as the error.
