@@ -39,7 +39,8 @@ fn with_dashes(mut command: Command) -> Command {
 
 pub fn man(arguments: &Man) -> Exit {
     let directory = &arguments.directory;
-    let mut program = definition();
+    // Otherwise `build` adds a `help` command, with a subcommand and a page for every other command.
+    let mut program = definition().disable_help_subcommand(true);
     // Computes the full command names that the usage lines start with.
     program.build();
     match std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(with_dashes(program), directory)) {
@@ -61,5 +62,13 @@ mod tests {
         assert_eq!(man(&Man { directory: dir.path().into() }), Exit::Clean);
         let page = std::fs::read_to_string(dir.path().join("falconer-lock.1")).unwrap().replace('\\', "");
         assert!(page.contains("falconer lock") && page.contains("<PATH> -- <COMMAND>..."), "{page}");
+    }
+
+    #[test]
+    fn help_has_no_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(man(&Man { directory: dir.path().into() }), Exit::Clean);
+        let pages: Vec<String> = dir.path().read_dir().unwrap().map(|page| page.unwrap().file_name().into_string().unwrap()).collect();
+        assert!(pages.iter().any(|page| page == "falconer-certs-add.1") && pages.iter().all(|page| !page.contains("-help")), "{pages:?}");
     }
 }
