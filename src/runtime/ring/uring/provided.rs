@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 /// Number of buffers that the kernel starts with.
 const OFFERED_MIN: u16 = 16;
+/// The kernel requires the ring to start on a page boundary, and aarch64 kernels have pages of up to this size.
+const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A registered buffer ring and its buffers.
 pub struct ProvidedBuffers {
@@ -36,10 +38,11 @@ impl ProvidedBuffers {
     /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`.
     pub fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<ProvidedBuffers> {
         assert!(count.is_power_of_two() && count <= 1 << 15, "a buffer ring has 2^n entries");
-        let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>());
+        let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>() + PAGE_BYTES_MAX);
+        let padding = entries.as_ptr().addr().wrapping_neg() % PAGE_BYTES_MAX;
         let mut data = AlignedBuf::with_capacity(usize::from(count) * buffer_bytes as usize);
         let mut provided = ProvidedBuffers {
-            entries: NonNull::from(&mut entries[..]).cast(),
+            entries: NonNull::from(&mut entries[padding..]).cast(),
             data: NonNull::from(&mut data[..]).cast(),
             memory: Some((entries, data)),
             count,
@@ -124,5 +127,19 @@ impl ProvidedBuffers {
     /// Leaks the memory, because the kernel may still write to it.
     pub fn leak(&mut self) {
         std::mem::forget(self.memory.take());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ring_is_aligned_for_every_page_size() {
+        // Declared before the io_uring, so that they outlive it.
+        let mut pools = Vec::new();
+        let uring = IoUring::new(2).unwrap();
+        pools.extend((0..8).map(|group| ProvidedBuffers::register(&uring, group, 16, 64).unwrap()));
+        assert!(pools.iter().all(|pool| pool.entries.addr().get().is_multiple_of(64 << 10)));
     }
 }
