@@ -433,7 +433,7 @@ fn one_listed_server_is_standalone() {
     assert!(line.contains("zoo.cfg:2: server.7 is the only server, but") && line.ends_with("myid says 8"), "{line}");
     write(&dir, "myid", "eight\n");
     let line = load(&sources).unwrap_err().to_string();
-    assert!(line.ends_with("myid:1: myid: bad value \"eight\", allowed: 0 to 254"), "{line}");
+    assert!(line.ends_with("myid:1: myid: bad value \"eight\", allowed: 0 to 65534"), "{line}");
 }
 
 #[test]

@@ -142,7 +142,7 @@ fn a_dynamic_file_has_the_servers() {
 fn mistakes_in_a_zoo_cfg() {
     let cases = [
         ("server.1=localhost:1:2\nserver.9=localhost:2:2\n", "zoo.cfg:2: myid sets the server ID to 5, but the listed servers are 1, 9"),
-        ("server.5=localhost:1:2\nserver.0=localhost:2:2\n", "zoo.cfg:3: server 0: IDs in an ensemble must be from 1 to 254"),
+        ("server.5=localhost:1:2\nserver.65535=localhost:2:2\n", "ID 0 to 65534"),
         ("server.5=localhost:1:2\nserver.05=localhost:2:2\n", "zoo.cfg:3: server 5 is listed twice, first at zoo.cfg:2"),
         ("server.5=localhost:1:2\nserver.6=LOCALHOST:1:3\n", "zoo.cfg:3: server 6 has the same address, LOCALHOST:1, as server 5"),
         (
@@ -276,7 +276,7 @@ fn mistakes_in_toml() {
         (format!("{server}peer_prot = 1\n"), "f.toml:5: unknown key \"ensemble.servers.peer_prot\", did you mean \"peer_port\"?"),
         (format!("{server}peer_port = 0\n"), "f.toml:5: ensemble.servers.peer_port: bad value \"0\", allowed: 1 to 65535"),
         (format!("{server}observer = 1\n"), "f.toml:5: ensemble.servers.observer: bad value \"1\", allowed: true or false"),
-        ("[[ensemble.servers]]\nid = 0\n".into(), "f.toml:3: ensemble.servers.id: bad value \"0\", allowed: 1 to 254"),
+        ("[[ensemble.servers]]\nid = 65535\n".into(), "f.toml:3: ensemble.servers.id: bad value \"65535\", allowed: 0 to 65534"),
         ("[[ensemble.servers]]\nhost = \"a:2888\"\nid = \"1\"\n".into(), "f.toml:4: ensemble.servers.id: bad value \"1\""),
         (
             "[[ensemble.servers]]\nhost = \"[::1]\"\n".into(),

@@ -28,7 +28,7 @@ pub struct Import {
     /// Directory to write the new snapshot and log to.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
-    /// ID of the new server, 0 to 254.
+    /// ID of the new server, 0 to 65534.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
     /// Import even if the data cannot be fully verified. Warnings are still printed.

@@ -33,7 +33,7 @@ pub struct ServeFlags {
     /// I/O backend; auto uses io_uring if available, otherwise epoll.
     #[arg(long, value_name = "NAME", env = "FALCONER_RUNTIME", hide_env_values = true, value_parser = ["auto", "uring", "epoll"])]
     pub runtime: Option<String>,
-    /// ID of this server, 0 to 254.
+    /// ID of this server, 0 to 65534.
     #[arg(long, value_name = "N")]
     pub id: Option<u16>,
     /// Java system property or zoo.cfg key, such as -Dzookeeper.snapCount=50000. Also read from JVMFLAGS, SERVER_JVMFLAGS, KAFKA_OPTS and java.env.

@@ -12,6 +12,7 @@ use falconer_runtime::admin::membership;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::logging::{Escaped, tell_line};
 use falconer_runtime::survey::{self, SurveyOptions, survey};
+use falconer_wire::members::decode_optional_id;
 use serde_json::json;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
@@ -111,7 +112,8 @@ fn page(servers: &[SurveyedServer], wrong: &[Finding], colours: bool) -> String 
     }
     out.push('\n');
     let head = ["SERVER", "ADDRESS", "ROLE", "BEHIND", "CLIENTS", "REQUESTS", "LOG P99", "DISK FREE", "MEMORY", "CERTIFICATE", "UP FOR"];
-    let rows = std::iter::once(head.map(str::to_owned)).chain(servers.iter().map(|seen| row(seen, leader)));
+    let lists_server_0 = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.membership.starts_with("server.0="));
+    let rows = std::iter::once(head.map(str::to_owned)).chain(servers.iter().map(|seen| row(seen, leader, lists_server_0)));
     // The certificate column appears only if a server uses TLS.
     let has_certificate = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.certificate.is_some());
     let is_shown = |column: usize| head[column] != "CERTIFICATE" || has_certificate;
@@ -132,8 +134,8 @@ fn is_from_srvr(status: &ServerStatus) -> bool {
     status.id == 0 && status.now_ms == 0
 }
 
-fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>) -> [String; 11] {
-    let id = if seen.id == 0 { "-".into() } else { seen.id.to_string() };
+fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, lists_server_0: bool) -> [String; 11] {
+    let id = if seen.id == 0 && !lists_server_0 { "-".into() } else { seen.id.to_string() };
     let none = || "-".to_owned();
     let Some(status) = &seen.status else {
         let mut row = [(); 11].map(|()| none());
@@ -161,7 +163,7 @@ fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>) -> [String; 11] {
 /// Formats the replication lag of a server.
 pub fn behind(learner: &LearnerStatus) -> String {
     let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in step".into() };
-    if learner.fed_by > 0 { format!("{lag}, by {}", learner.fed_by) } else { lag }
+    if let Some(relay) = decode_optional_id(learner.fed_by) { format!("{lag}, by {relay}") } else { lag }
 }
 
 /// Formats the free space of a disk.

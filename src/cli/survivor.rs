@@ -23,7 +23,7 @@ pub enum SurvivorError {
     Begin(#[from] NewDataDirError),
     #[error("this server has no data to recover: use another server, or restore a backup")]
     Empty,
-    #[error("the data does not record this server's id: write the id (1 to 254) to {} and run the command again", .0.display())]
+    #[error("the data does not record this server's id: write the id (0 to 65534) to {} and run the command again", .0.display())]
     NoServerId(PathBuf),
     #[error("{0}")]
     System(String),
@@ -43,7 +43,7 @@ pub fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<Strin
     let (identity, mut state) = survivor.into_new_ensemble(server, random()?, random()?, time_ms);
     let disk = FileDisk::open(new, new)?;
     new_data_dir::create(&disk, &identity, &mut state)?;
-    if server > 0 {
+    if server > 0 || members.is_some() {
         // A zoo.cfg does not contain the server id, so write `myid` as ZooKeeper expects.
         std::fs::write(new.join("myid"), format!("{server}\n"))
             .map_err(|error| SurvivorError::System(format!("{}: {error}", new.display())))?;
@@ -53,11 +53,10 @@ pub fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<Strin
     Ok(summary(server, found, found.missing().max(found.lost_writes(old)), new) + &next_steps(&install, &others))
 }
 
-/// Returns the id in the superblock, or else the one in `myid`. A server that began standalone without an id keeps id 0 in its superblock
-/// after it joins an ensemble.
+/// Returns the id in the superblock, or else the one in `myid`.
 fn server_id(found: &RecoveredLog, dir: &Path) -> Result<u16, SurvivorError> {
     let file = dir.join("myid");
-    let stored = u16::try_from(found.superblock.server).ok().filter(|id| IDS.contains(id));
+    let stored = found.superblock.bound_id().and_then(|id| u16::try_from(id).ok());
     let from_file = || std::fs::read_to_string(&file).ok()?.trim().parse::<u16>().ok().filter(|id| IDS.contains(id));
     stored.or_else(from_file).ok_or(SurvivorError::NoServerId(file))
 }
@@ -142,7 +141,7 @@ mod tests {
         let id =
             |stored| server_id(&RecoveredLog::nothing(7, stored, LogPosition::default()), dir.path()).map_err(|error| error.to_string());
         assert!(id(0).unwrap_err().contains("myid and run the command again"));
-        for bad in ["0", "255", "x"] {
+        for bad in ["-1", "65535", "x"] {
             std::fs::write(dir.path().join("myid"), bad).unwrap();
             assert!(id(0).is_err(), "{bad}");
         }

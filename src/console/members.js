@@ -36,7 +36,7 @@ function row(member, servers) {
   const voter = learner && !learner.counts ? "voter (vote does not count yet)" : "voter";
   const needsNoLag = ["leader", "standalone"].includes(status?.mode) && status.serving;
   const cells = [
-    h("b", {}, member.id ? `Server\u00a0${member.id}` : "This\u00a0server"),
+    h("b", {}, member.id || member.peer_address ? `Server\u00a0${member.id}` : "This\u00a0server"),
     statePill(server, servers),
     member.is_observer ? "observer" : voter,
     h("span.mono", {}, member.peer_address ?? "none"),

@@ -18,7 +18,7 @@ function uses(parts) {
 
 function server(seen, servers) {
   const { status } = seen;
-  const header = h("header", {}, h("b", {}, seen.id ? `Server ${seen.id}` : "This server"), statePill(seen, servers));
+  const header = h("header", {}, h("b", {}, seen.id || servers.length > 1 ? `Server ${seen.id}` : "This server"), statePill(seen, servers));
   const address = h("div.address", { title: seen.address }, seen.address);
   if (!status) return h("section.card.server", {}, header, address, h("p.quiet", { style: "margin-top:12px" }, seen.error));
   const follower = learnerOf(seen.id, servers);
@@ -30,7 +30,7 @@ function server(seen, servers) {
     ["Requests", `${measured(status.recent.reads_per_s + status.recent.writes_per_s)}/s`],
     ["Fsync p99", time(status.recent.sync_p99_us)],
     follower ? ["Replication lag", lag(follower)] : null,
-    follower?.fed_by ? ["Replicates from", `server ${follower.fed_by}`] : null,
+    follower?.fed_by ? ["Replicates from", `server ${follower.fed_by % 65535}`] : null,
     status.leads_for_ms ? ["Leader for", span(status.leads_for_ms)] : null,
     ["Uptime", span(status.uptime_ms)],
   ];

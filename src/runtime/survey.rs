@@ -63,7 +63,8 @@ pub(crate) fn complete_with(
     let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else { return Survey { servers, listed: Vec::new() } };
     let (listed, port, via) = (membership::servers(&status.membership), port_of(&reporter.address), reporter.id);
     // A server that has reported its id is not queried again, even if it was reached at another address.
-    let missing: Vec<&ListedServer> = listed.iter().filter(|server| servers.iter().all(|seen| seen.id != server.id)).collect();
+    let missing: Vec<&ListedServer> =
+        listed.iter().filter(|server| servers.iter().all(|seen| seen.id != server.id || seen.status.is_none())).collect();
     let peers = if missing.is_empty() { None } else { ask_peers(reporter) };
     let survey_one = |server: &ListedServer| {
         let (id, address) = (server.id, client_address(server, port));

@@ -6,8 +6,26 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Valid ids of ensemble members. Id 0 denotes a server that has no configured id.
-pub const IDS: std::ops::RangeInclusive<u16> = 1..=254;
+/// Valid ids of ensemble members. A standalone server without a configured id also uses 0.
+pub const IDS: std::ops::RangeInclusive<u16> = 0..=NO_SERVER - 1;
+/// The ids that release 0.1.0 accepts in a membership.
+#[doc(hidden)]
+pub const IDS_OF_FIRST_RELEASE: std::ops::RangeInclusive<u16> = 1..=254;
+/// A value that is not the id of any server.
+#[doc(hidden)]
+pub const NO_SERVER: u16 = u16::MAX;
+
+/// Encodes an id for a field in which 0 has meant "none" since release 0.1.0. Server 0 becomes [`NO_SERVER`].
+#[doc(hidden)]
+pub fn encode_optional_id(id: Option<u16>) -> u16 {
+    id.map_or(0, |id| if id == 0 { NO_SERVER } else { id })
+}
+
+/// Reverses [`encode_optional_id`].
+#[doc(hidden)]
+pub fn decode_optional_id(field: u16) -> Option<u16> {
+    (field != 0).then_some(field % NO_SERVER)
+}
 
 /// One server of an ensemble.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +70,7 @@ pub struct Members {
 pub enum MembershipError {
     #[error("{0:?} is not a server.N, group.N or weight.N line")]
     Line(String),
-    #[error("{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with an ID from 1 to 254")]
+    #[error("{0:?} is not server.ID=HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT] with an ID from 0 to 65534")]
     Server(String),
     #[error("server {0} has no client port: add one after `;`")]
     NoClientPort(u16),
@@ -349,7 +367,14 @@ mod tests {
         for bad in ["", "host", "host:1", "host:1:2:leader", ":1:2", "a b:1:2", "host:1:2;x", "host:1:99999", "host:1:2;:", "host:1:2;:3"] {
             assert_eq!(parse(bad), None, "{bad:?}");
         }
-        assert_eq!(Member::parse("255", "h:1:2"), None);
+        assert_eq!(Member::parse("65535", "h:1:2"), None);
+    }
+
+    #[test]
+    fn optional_ids_keep_the_encoding_of_the_first_release() {
+        for (id, field) in [(None, 0), (Some(1), 1), (Some(254), 254), (Some(65534), 65534), (Some(0), 65535)] {
+            assert_eq!((encode_optional_id(id), decode_optional_id(field)), (field, id));
+        }
     }
 
     #[test]
@@ -384,7 +409,7 @@ mod tests {
         assert_eq!(refused("server.1=a:1:2\nserver.1=b:1:2"), MembershipError::Twice(1));
         assert_eq!(refused("server.1=a:1:2\nserver.2=A:1:3"), MembershipError::SameAddress(1, 2));
         assert_eq!(refused("server.1=a:1:2|b:1:2\nserver.2=c:1:2|B:1:3"), MembershipError::SameAddress(1, 2));
-        assert_eq!(refused("server.0=a:1:2"), MembershipError::Id("0".into()));
+        assert_eq!(Members::new(vec![Member::new(NO_SERVER, "a".into(), 1)], 0), Err(MembershipError::Id("65535".into())));
         assert_eq!(refused("server.1=a:1:2:observer"), MembershipError::NoVotes);
         assert_eq!(refused("server.1=a:1:2\nserver.2=b:1:2\ngroup.1=1"), MembershipError::Ungrouped(2));
         assert_eq!(refused("clientPort=1"), MembershipError::Line("clientPort=1".into()));

@@ -12,7 +12,7 @@ use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::logging::tell_line;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
-use falconer_wire::members::{Member, Members as List};
+use falconer_wire::members::{Member, Members as List, decode_optional_id};
 use falconer_wire::request::{ReconfigRequest, Request};
 use serde::Serialize;
 use std::io::Write;
@@ -246,7 +246,7 @@ pub fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Resu
             clients: clients(server),
             version: seen.status.as_ref().map(|status| status.version.as_str()),
             behind_txns: learner.map(|learner| learner.behind_txns),
-            fed_by: learner.map(|learner| learner.fed_by).filter(|server| *server > 0),
+            fed_by: learner.and_then(|learner| decode_optional_id(learner.fed_by)),
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_total_bytes: disk.map(|disk| disk.total_bytes),
             health: health(&seen, learner),

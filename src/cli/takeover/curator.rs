@@ -8,7 +8,7 @@ use super::status::ShadowInspection;
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::survey::{SurveyOptions, four_letters};
 use falconer_wire::jute::{self, JuteReader};
-use falconer_wire::members::{IDS, Member, Members, bracketed};
+use falconer_wire::members::{IDS_OF_FIRST_RELEASE, Member, Members, bracketed};
 use falconer_wire::record::Stat;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ pub fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8>> {
     let mut reader = JuteReader::new(body);
     let (text, stat) = (reader.utf8().ok()?, Stat::decode(&mut reader).ok()?);
     let old = tracked_membership(text)?;
-    let unused = IDS.rev().filter(|id| old.get(*id).is_none());
+    let unused = IDS_OF_FIRST_RELEASE.rev().filter(|id| old.get(*id).is_none());
     let added = new.iter().filter(|server| server.client_port.is_some()).zip(unused);
     let lines: String =
         added.map(|(server, id)| format!("{}\n", Member { id, observer: true, others: Vec::new(), ..server.clone() })).collect();

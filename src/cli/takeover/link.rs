@@ -15,7 +15,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Base of the server ids used towards ZooKeeper. Voter ids end at 255; using one would make this server's acks count towards the quorum.
+/// Base of the server ids used towards ZooKeeper. Voter ids are lower; using one would make this server's acks count towards the quorum.
 const LEARNER_ID_BASE: i64 = 1 << 32;
 /// Connect and handshake timeout. A non-leader refuses immediately; a hung server accepts and stays silent.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -210,10 +210,10 @@ pub fn is_served(addresses: &[String]) -> bool {
     any_server(addresses, |status| status.serving)
 }
 
-/// Returns true if `holds` is true for any Falconer server. ZooKeeper servers are excluded because they report no id.
+/// Returns true if `holds` is true for any Falconer server. ZooKeeper servers are excluded because they report neither an id nor a clock.
 fn any_server(addresses: &[String], holds: impl Fn(&ServerStatus) -> bool) -> bool {
     let found = survey(addresses, &SurveyOptions { patience: CONTROL_TIMEOUT, tls: None });
-    found.servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.id > 0 && holds(status))
+    found.servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| (status.id > 0 || status.now_ms > 0) && holds(status))
 }
 
 pub fn status_command(addresses: &[String]) -> String {

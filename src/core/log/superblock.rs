@@ -51,10 +51,17 @@ pub struct EpochPromise {
 /// An acknowledgement watermark: a disk has acknowledged everything up to `zxid`, which is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct AckWatermark {
-    /// The server that owns the disk. 0 denotes an unused entry or a standalone server without an id.
+    /// The server that owns the disk.
     pub server: u16,
     pub incarnation: u128,
     pub zxid: Zxid,
+}
+
+impl AckWatermark {
+    /// Returns false for an unused entry of the superblock.
+    pub(crate) fn is_used(&self) -> bool {
+        *self != AckWatermark::default()
+    }
 }
 
 /// Maximum number of watermarks in the superblock.
@@ -217,7 +224,15 @@ impl Superblock {
     /// Returns whether the watermarks name another disk, which means that this server is or was part of an ensemble.
     #[doc(hidden)]
     pub fn has_seen_peers(&self) -> bool {
-        self.seen.iter().any(|seen| seen.server > 0 && seen.incarnation != self.incarnation)
+        self.seen.iter().any(|seen| seen.is_used() && seen.incarnation != self.incarnation)
+    }
+
+    /// Returns the id that the directory is bound to, if any. [`Superblock::server`] is 0 both for member 0 and for a server that began
+    /// standalone without an id. Once such a server has peers, its own watermark tells its id.
+    #[doc(hidden)]
+    pub fn bound_id(&self) -> Option<u64> {
+        let own = self.seen.iter().find(|seen| seen.is_used() && seen.incarnation == self.incarnation && self.has_seen_peers());
+        if self.server > 0 { Some(self.server) } else { own.map(|seen| seen.server.into()) }
     }
 
     /// Returns a copy with a different promise.

@@ -15,6 +15,7 @@ use super::refusal::HandshakeRefusal;
 use super::seal::{FrameMac, SessionKeys};
 use super::secret::PeerSecretKey;
 use falconer_auth::tls::BadCertificate;
+use falconer_wire::members::NO_SERVER;
 
 const HELLO: &[u8; 4] = b"FLNK";
 const PROOF: &[u8; 4] = b"FPRF";
@@ -235,7 +236,7 @@ impl PeerHandshake {
 
     /// Returns true if `from` is unknown and unknown ids are accepted.
     fn is_accepted_unknown(&self, from: u16) -> bool {
-        matches!(&self.role, HandshakeRole::Listens { known, takes_new: true, .. } if !known.contains(&from))
+        matches!(&self.role, HandshakeRole::Listens { known, takes_new: true, .. } if !known.contains(&from) && from != NO_SERVER)
     }
 
     fn check_certificate_name(&self, from: u16) -> Result<(), HandshakeRefusal> {

@@ -15,7 +15,7 @@ use crate::zab::voters::VersionedMembership;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
-use falconer_wire::members::{Member, Members, MembershipError};
+use falconer_wire::members::{Member, Members, MembershipError, NO_SERVER};
 use falconer_wire::request::{ReconfigRequest, Request};
 use falconer_wire::zxid::Zxid;
 
@@ -77,7 +77,8 @@ impl Sequencer {
     /// Proposes the configured server list, and returns true, if enough servers run with it.
     pub(super) fn propose_configured_members(&mut self, wall_ms: i64) -> bool {
         let next = self.lists.next_membership(|server| self.zab.has_caught_up(server));
-        let Some(members) = next.filter(|_| self.proposes()).cloned() else { return false };
+        let is_readable = |next: &&Members| self.lists.membership().is_none_or(|current| self.zab.are_ids_readable(next, current));
+        let Some(members) = next.filter(is_readable).filter(|_| self.proposes()).cloned() else { return false };
         falconer_wire::mark!("edited server list proposed");
         tracing::info!(members = %members.in_one_line(), "applying the configured server list");
         let zxid = self.next_zxid();
@@ -115,6 +116,10 @@ impl Sequencer {
             self.prepare.warn(asker, &format!("reconfig rejected: invalid membership: {bad}"));
             Code::BAD_ARGUMENTS
         })?;
+        if !self.zab.are_ids_readable(&members, &current) {
+            self.prepare.warn(asker, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
+            return Err(Code::BAD_ARGUMENTS);
+        }
         if !self.zab.could_commit(&Ensemble::from(&members)) {
             let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
             self.prepare.warn(asker, what);
@@ -140,7 +145,7 @@ impl Sequencer {
         if may.is_err() {
             return self.respond(origin, SequencerResponse::Refused { code: Code::NO_AUTH });
         }
-        let server = u16::try_from(server).unwrap_or(0);
+        let server = u16::try_from(server).unwrap_or(NO_SERVER);
         if server == self.server() || mutant!(NamesLeaderTooEarly) {
             return self.respond_after_barrier(origin);
         }

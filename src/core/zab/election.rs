@@ -230,24 +230,24 @@ impl Zab {
         self.outbox.peers().filter(before_us).count() as u64 * self.config.heartbeat_ms / CAMPAIGN_SLOTS_PER_HEARTBEAT
     }
 
-    /// Handles our leader stepping down in favour of `heir`; 0 means any server.
-    pub(super) fn on_step_down(&mut self, heir: u16) {
+    /// Handles our leader stepping down in favour of `heir`, or else of any server.
+    pub(super) fn on_step_down(&mut self, heir: Option<u16>) {
         self.ended = self.ended.max(self.epoch());
         let ZabRole::Follower(follower) = &self.role else { return };
         self.become_looking(true, Cause::LeaderSteppedDown(follower.leader));
-        let (now_ms, lease_ms, me) = (self.now_ms, self.timeouts.pre_vote_lease_ms(heir, self.now_ms), self.me());
-        if heir > 0
+        let (now_ms, me) = (self.now_ms, self.me());
+        if let Some(heir) = heir
             && !self.full
             && let ZabRole::Looking(looking) = &mut self.role
         {
-            looking.fire_ms = if heir == me { now_ms } else { now_ms + lease_ms };
+            looking.fire_ms = if heir == me { now_ms } else { now_ms + self.timeouts.pre_vote_lease_ms(heir, now_ms) };
         }
     }
 
     /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
     pub(super) fn on_epoch_ended(&mut self, peer: u16, ended: u32) {
         if matches!(&self.role, ZabRole::Follower(follower) if follower.epoch <= ended) && self.voters.is_voter(peer) {
-            self.on_step_down(peer);
+            self.on_step_down(Some(peer));
         }
     }
 

@@ -12,6 +12,7 @@ use super::{RoleChange, Zab, ZabEffect, ZabRole, voters};
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
+use falconer_wire::members::NO_SERVER;
 use falconer_wire::mutant;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::zxid::Zxid;
@@ -32,7 +33,7 @@ pub(super) enum FollowerStage {
 pub(super) struct FollowerState {
     pub epoch: u32,
     pub leader: u16,
-    /// The server that replicates to us: the leader or, for an observer, a relay. 0 if not chosen yet.
+    /// The server that replicates to us: the leader or, for an observer, a relay. [`NO_SERVER`] if not chosen yet.
     pub source: u16,
     /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
     pub attempt: u64,
@@ -90,7 +91,7 @@ impl Zab {
         self.restart.end_grace_period();
         let heard_ms = self.now_ms + self.config.election_timeout_ms;
         let attempt = self.random_below(u64::MAX);
-        let source = if term == EpochKind::Established && self.may_use_relay() { 0 } else { leader };
+        let source = if term == EpochKind::Established && self.may_use_relay() { NO_SERVER } else { leader };
         self.role = ZabRole::Follower(FollowerState {
             epoch,
             leader,
@@ -119,7 +120,7 @@ impl Zab {
             (self.is_disk_idle() || mutant!(AcksEpochWhileWriting)) && (!self.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise));
         let promised = self.disk.promise().epoch;
         let ZabRole::Follower(follower) = &mut self.role else { return };
-        let settled = settled && follower.source > 0;
+        let settled = settled && follower.source != NO_SERVER;
         if follower.stage != FollowerStage::Promising || !settled || promised != follower.epoch && !mutant!(ActsOnUnwrittenPromise) {
             return;
         }

@@ -33,8 +33,8 @@ pub(super) struct LeaderState {
     pub quorum_silent_ms: u64,
     /// Start of a leadership transfer. Proposals pause so that a successor can catch up.
     yielding_since_ms: Option<u64>,
-    /// The requested successor; 0 for any server.
-    successor: u16,
+    /// The requested successor, if any.
+    successor: Option<u16>,
     /// The watermarks last sent to followers.
     pub sent_watermarks: Vec<AckWatermark>,
     /// Time of the election or of the last failed leadership transfer.
@@ -55,7 +55,7 @@ impl LeaderState {
             next_beat_ms: now_ms,
             quorum_silent_ms: 0,
             yielding_since_ms: None,
-            successor: 0,
+            successor: None,
             sent_watermarks: Vec::new(),
             kept_since_ms: now_ms,
         }

@@ -9,6 +9,7 @@ use super::progress::CatchUpProgress;
 use super::{Zab, ZabEffect, ZabRole};
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::members::encode_optional_id;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -341,7 +342,7 @@ pub struct LearnerStats {
     pub behind_txns: u64,
     /// Bytes sent but not acknowledged.
     pub in_flight_bytes: u64,
-    /// The relay that replicates to it; 0 for this server.
+    /// The relay that replicates to it; 0 for this server, and 65535 for server 0.
     pub fed_by: u16,
 }
 
@@ -355,7 +356,11 @@ impl Zab {
         };
         let (first, last) = (Zxid::begin(epoch), self.appended().zxid);
         let stats = |(server, learner): (&u16, &Learner)| {
-            let (last, fed_by) = if let LearnerStage::Elsewhere(fed_by) = learner.stage { (learner.told, fed_by) } else { (last, 0) };
+            let (last, fed_by) = if let LearnerStage::Elsewhere(fed_by) = learner.stage {
+                (learner.told, encode_optional_id(Some(fed_by)))
+            } else {
+                (last, 0)
+            };
             LearnerStats {
                 server: *server,
                 is_voter: self.voters.is_voter(*server),

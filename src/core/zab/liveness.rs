@@ -10,6 +10,7 @@ use super::message::PeerMessage;
 use super::timeouts::Silence;
 use super::transitions::Cause;
 use super::{Zab, ZabRole};
+use falconer_wire::members::NO_SERVER;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
@@ -144,7 +145,7 @@ impl Zab {
         let give_up_ms = (GIVE_UP_TIMEOUTS * timeout_ms).min(self.config.ack_stall_ms);
         if follower.source != follower.leader {
             // A relay sends nothing until it has our log positions.
-            if follower.stage == FollowerStage::Promising && follower.source > 0 {
+            if follower.stage == FollowerStage::Promising && follower.source != NO_SERVER {
                 follower.heard_ms = self.now_ms;
             } else {
                 self.avoid_current_relay();

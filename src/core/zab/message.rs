@@ -145,7 +145,7 @@ pub enum PeerMessage<'a> {
         after: Zxid,
         code: ForwardResponseCode,
     },
-    /// The leader steps down. `heir` has the whole log and campaigns first; 0 for any server.
+    /// The leader steps down. `heir` has the whole log and campaigns first; 0 for any server, and 65535 for server 0.
     StepDown {
         heir: u16,
     },

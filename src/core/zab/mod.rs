@@ -47,6 +47,7 @@ use bootstrap::BootstrapGuard;
 pub use config::{ZabConfig, ZabStartState};
 use election::{CandidateState, EpochLimit, LookingState, PreVoteLease};
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::members::{NO_SERVER, decode_optional_id, encode_optional_id};
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
@@ -192,6 +193,7 @@ impl Zab {
         };
         let mut voters = VoterConfig::new(VersionedMembership { since: config.ensemble_since, ensemble: config.ensemble.clone() });
         let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
+        watermarks.forget_standalone(config.server, disk.id());
         for batch in &start.pending {
             voters.took(batch);
             watermarks.on_append(batch);
@@ -297,7 +299,7 @@ impl Zab {
             ZabRole::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
             ZabRole::Leader(_) if self.disk_lags() => self.now_ms,
             ZabRole::Leader(leader) => leader.next_beat_ms,
-            ZabRole::Follower(follower) if follower.source == 0 => follower.relay.wait_until_ms,
+            ZabRole::Follower(follower) if follower.source == NO_SERVER => follower.relay.wait_until_ms,
             ZabRole::Follower(_) => self.source_deadline_ms(),
             ZabRole::Repairing(repair) => repair.next_ms,
         }
@@ -408,7 +410,7 @@ impl Zab {
             PeerMessage::Feeds { epoch, on } => self.on_relay_offer(peer, epoch, on),
             PeerMessage::FedBy { epoch, source, member, incarnation } => self.on_observer_relayed(peer, epoch, source, member, incarnation),
             PeerMessage::Seen { disks } => self.on_watermarks(peer, &disks),
-            PeerMessage::StepDown { heir } if self.follows(peer) => self.on_step_down(heir),
+            PeerMessage::StepDown { heir } if self.follows(peer) => self.on_step_down(decode_optional_id(heir)),
             PeerMessage::StepDown { .. } => {}
             PeerMessage::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
             PeerMessage::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
@@ -587,7 +589,7 @@ impl Zab {
         let (timeout_ms, heir) = (self.timeouts.response_ms(self.now_ms), self.best_successor());
         let yields_ms = if self.full { timeout_ms } else { 0 };
         let turn_ms = match at_once {
-            true if heir > 0 => self.timeouts.pre_vote_lease_ms(heir, self.now_ms),
+            true if let Some(heir) = heir => self.timeouts.pre_vote_lease_ms(heir, self.now_ms),
             true => self.campaign_delay_ms(),
             false => self.random_below(timeout_ms),
         };
@@ -602,7 +604,7 @@ impl Zab {
         match old {
             // Include followers that have not seen the last renewal yet.
             ZabRole::Leader(_) | ZabRole::Candidate(CandidateState { renews: Some(_), .. }) => {
-                self.outbox.broadcast(&PeerMessage::StepDown { heir }, |_| true);
+                self.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(heir) }, |_| true);
                 self.outbox.push(ZabEffect::Change(RoleChange::Lost));
             }
             ZabRole::Follower(_) => self.outbox.push(ZabEffect::Change(RoleChange::Lost)),

@@ -11,6 +11,7 @@ use super::follower::FollowerStage;
 use super::learners::Learner;
 use super::message::PeerMessage;
 use super::{Zab, ZabRole};
+use falconer_wire::members::NO_SERVER;
 use falconer_wire::version;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +119,7 @@ impl Zab {
             return;
         }
         let best = self.best_source(leader, epoch);
-        let waits = source == 0 && best == leader && now_ms < follower.relay.wait_until_ms && self.may_use_relay();
+        let waits = source == NO_SERVER && best == leader && now_ms < follower.relay.wait_until_ms && self.may_use_relay();
         let ZabRole::Follower(follower) = &mut self.role else { return };
         follower.relay.next_choice_ms = now_ms + beat_ms;
         if best != source && !waits {
@@ -139,7 +140,7 @@ impl Zab {
         if source != leader {
             falconer_wire::mark!("observer replicates from a relay");
         }
-        if before != 0 && before != leader {
+        if before != NO_SERVER && before != leader {
             falconer_wire::mark!("observer leaves its relay");
             let (member, incarnation) = (self.disk.is_member(), self.disk.id());
             self.outbox.send(before, &PeerMessage::FedBy { epoch, source, member, incarnation });

@@ -146,7 +146,7 @@ impl Zab {
                 repair.batches.push(batch);
                 repair.without.clear();
                 // The same peer probably has the previous batch too.
-                repair.asked = peer.saturating_sub(1);
+                repair.asked = peer.wrapping_sub(1);
             }
             Some(_) => return self.disconnect(peer, "repair response does not match the request"),
         }

@@ -3,6 +3,7 @@
 //! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
 
 use super::{Zab, ZabRole};
+use falconer_wire::members::{IDS_OF_FIRST_RELEASE, Member, Members};
 use falconer_wire::{mutant, version};
 
 impl Zab {
@@ -33,6 +34,16 @@ impl Zab {
             falconer_wire::mark!("protocol version upgraded");
             self.renew_soon();
         }
+    }
+
+    /// Whether every server that would receive `members` can parse its ids. Release 0.1.0 accepts fewer ids, and a server that is down
+    /// may still run it, unless `current` already rules that out.
+    pub(crate) fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
+        let is_old = |server: &Member| IDS_OF_FIRST_RELEASE.contains(&server.id);
+        let listed = members.servers().iter().filter(|server| is_old(server) && server.id != self.me()).map(|server| server.id);
+        members.servers().iter().all(is_old)
+            || !current.servers().iter().all(is_old)
+            || listed.chain(self.outbox.peers()).all(|peer| self.outbox.version_of(peer) >= version::LINK_EXTENSIONS)
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.

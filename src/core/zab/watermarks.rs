@@ -47,15 +47,20 @@ pub(super) struct AckWatermarks {
 impl AckWatermarks {
     /// Starts from the watermarks in the superblock.
     pub fn new(persisted: &[AckWatermark], next_ms: u64) -> AckWatermarks {
-        let known = persisted.iter().filter(|seen| seen.server > 0 && !mutant!(ForgetsWhatItSaw));
+        let known = persisted.iter().filter(|seen| seen.is_used() && !mutant!(ForgetsWhatItSaw));
         AckWatermarks { disks: known.map(|seen| (seen.server, *seen)).collect(), proposed: VecDeque::new(), is_dirty: false, next_ms }
+    }
+
+    /// Drops the watermark that the disk `incarnation` recorded as a standalone server without an id, now that it belongs to `server`.
+    pub fn forget_standalone(&mut self, server: u16, incarnation: u128) {
+        self.disks.retain(|id, seen| *id != 0 || server == 0 || seen.incarnation != incarnation);
     }
 
     /// Raises a watermark. The higher zxid also decides which of two disks is current: a disk is admitted after everything that its
     /// predecessor acknowledged.
     fn raise(&mut self, seen: AckWatermark) {
         let known = self.disks.entry(seen.server).or_default();
-        if known.zxid < seen.zxid && !(mutant!(RetiredDiskVotes) && known.server > 0 && known.incarnation != seen.incarnation) {
+        if known.zxid < seen.zxid && !(mutant!(RetiredDiskVotes) && known.is_used() && known.incarnation != seen.incarnation) {
             *known = seen;
             self.is_dirty = true;
         }
@@ -328,6 +333,16 @@ mod tests {
         [seen(7, 5), seen(7, 9), seen(7, 6), seen(6, 2)].into_iter().for_each(|seen| watermarks.raise(seen));
         assert_eq!([8, 9].map(|last| watermarks.missed(1, Zxid(last))), [Some(seen(7, 9)), None]);
         assert_eq!(watermarks.missed(2, Zxid::ZERO), None);
+    }
+
+    #[test]
+    fn server_0_is_a_peer_unless_it_was_this_disk() {
+        let knows_peer = |incarnation| {
+            let mut watermarks = AckWatermarks::new(&[AckWatermark { server: 0, ..seen(7, 9) }, AckWatermark::default()], 0);
+            watermarks.forget_standalone(1, incarnation);
+            watermarks.knows_peer_of(1)
+        };
+        assert_eq!([7, 8].map(knows_peer), [false, true]);
     }
 
     #[test]

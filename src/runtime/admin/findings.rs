@@ -32,7 +32,8 @@ impl SurveyedServer {
     }
 
     fn name(&self) -> String {
-        if self.id == 0 { self.address.clone() } else { format!("server {} ({})", self.id, self.address) }
+        let has_id = self.id != 0 || self.status.as_ref().is_some_and(|status| !status.membership.is_empty());
+        if has_id { format!("server {} ({})", self.id, self.address) } else { self.address.clone() }
     }
 }
 

@@ -24,9 +24,8 @@ pub fn servers(membership: &str) -> Vec<ListedServer> {
 pub(super) fn members(membership: &str) -> impl Iterator<Item = Member> {
     membership.lines().filter_map(|line| {
         let (id, value) = line.strip_prefix("server.")?.split_once('=')?;
-        // ZooKeeper allows ids above 254, and a client part that has only a TLS address.
-        let member = Member::parse("0", value).or_else(|| Member::parse("0", value.split_once(';')?.0))?;
-        Some(Member { id: id.parse().ok()?, ..member })
+        // ZooKeeper allows a client part that has only a TLS address.
+        Member::parse(id, value).or_else(|| Member::parse(id, value.split_once(';')?.0))
     })
 }
 

@@ -238,7 +238,7 @@ pub struct Learner {
     pub synced: bool,
     pub behind_txns: u64,
     pub in_flight_bytes: u64,
-    /// Id of the server that relays batches to it; 0 if this server sends them directly.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535 for server 0.
     pub fed_by: u16,
 }
 

@@ -132,7 +132,7 @@ pub struct LearnerStatus {
     pub counts: bool,
     pub synced: bool,
     pub behind_txns: u64,
-    /// Id of the server that relays batches to it; 0 if this server sends them directly.
+    /// Id of the server that relays batches to it; 0 if this server sends them directly, and 65535 for server 0.
     #[serde(default)]
     pub fed_by: u16,
 }

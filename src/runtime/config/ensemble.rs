@@ -3,7 +3,7 @@
 use super::error::{ConfigError, ConfigLocation};
 use super::secret::PeerSecretConfig;
 pub use falconer_wire::members::Member as ServerConfig;
-use falconer_wire::members::{IDS, Members};
+use falconer_wire::members::Members;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -135,9 +135,6 @@ fn check_unique(listed: &[ListedMember]) -> Result<(), ConfigError> {
     let refuse = |l: &ListedMember, what: String| Err(ConfigError::Refused { place: l.place.clone(), what });
     for (index, l) in listed.iter().enumerate() {
         let ServerConfig { id, host, peer_port, .. } = &l.server;
-        if !IDS.contains(id) {
-            return refuse(l, format!("server {id}: IDs in an ensemble must be from {} to {}", IDS.start(), IDS.end()));
-        }
         if !l.server.has_valid_hosts() {
             return refuse(l, format!("server {id} has an address that is neither a host name nor an IP address"));
         }

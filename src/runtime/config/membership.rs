@@ -33,7 +33,7 @@ impl MembershipLines {
             "server" => {
                 let parsed = ServerConfig::parse(name, value);
                 let server =
-                    parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 254"))?;
+                    parsed.ok_or_else(|| bad("server.ID = HOST:PORT:PORT[:participant|observer][;[ADDRESS:]CLIENTPORT], ID 0 to 65534"))?;
                 self.listed.push(ListedMember { place: place.clone(), server, group: None });
             }
             "group" => {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// Identity of this server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerIdConfig {
-    /// ZooKeeper's `myid`, 0 to 254. 0 for a standalone server without an ID.
+    /// ZooKeeper's `myid`, 0 to 65534. 0 for a standalone server without an ID.
     pub id: u16,
 }
 

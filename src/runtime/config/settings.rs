@@ -87,8 +87,8 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "server.id",
         "",
-        "ID of this server: 1 to 254 in an ensemble. Overrides the file `myid` in the data directory.",
-        (0, 254),
+        "ID of this server. Overrides the file `myid` in the data directory.",
+        (0, 65_534),
         |c, n| c.server.id = n as u16,
         |c| u64::from(c.server.id),
     ),

@@ -51,7 +51,7 @@ fn read_server(fields: &DeTable<'_>, at: &dyn Fn(usize) -> ConfigLocation, place
         };
         let number = |range: Range<u64>| integer_in(value, &range).ok_or_else(|| bad(&format!("{} to {}", range.start, range.end - 1)));
         match name {
-            "id" => id = Some(number(1..255)? as u16),
+            "id" => id = Some(number(0..u64::from(members::NO_SERVER))? as u16),
             "host" => server.host = host(value).ok_or_else(|| bad("a name or an address, without brackets and port"))?,
             "peer_port" => {
                 let peer_port = number(1..65_536)? as u16;

@@ -9,6 +9,7 @@ use super::secret::PeerSecretConfig;
 use super::text_file::read;
 use super::{ClientListenerConfig, Config, LoadedConfig, Pinning, protections};
 use falconer_auth::tls::ClientAuth;
+use falconer_wire::members::IDS;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -190,9 +191,9 @@ impl ConfigBuilder {
             place: ConfigLocation::line(&file, 1),
             key: "myid".into(),
             value: id.into(),
-            allowed: "0 to 254".into(),
+            allowed: "0 to 65534".into(),
         };
-        self.config.server.id = id.parse().ok().filter(|&id| id <= 254).ok_or_else(bad)?;
+        self.config.server.id = id.parse().ok().filter(|id| IDS.contains(id)).ok_or_else(bad)?;
         Ok(Some(file.display().to_string()))
     }
 

@@ -110,9 +110,8 @@ fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog
 
 fn check_server_id(config: &Config, superblock: Option<&Superblock>) -> Result<(), StartError> {
     let id = config.server.id;
-    // Id 0 denotes a standalone server without a configured id.
-    match superblock.map(|superblock| superblock.server) {
-        Some(found) if config.ensemble.is_some() && found != u64::from(id) && found != 0 => {
+    match superblock.and_then(Superblock::bound_id) {
+        Some(found) if config.ensemble.is_some() && found != u64::from(id) => {
             Err(StartError::OtherServer { directory: config.data.dir.display().to_string(), found, id })
         }
         _ => Ok(()),

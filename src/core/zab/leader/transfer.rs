@@ -41,21 +41,21 @@ impl Zab {
         let ZabRole::Leader(leader) = &self.role else { return false };
         let has_all = |learner: &Learner| learner.could_lead() && learner.acked >= zxid;
         match leader.successor {
-            0 => self.voters.is_quorum(|server| leader.learners.get(&server).is_some_and(has_all)),
+            None => self.voters.is_quorum(|server| leader.learners.get(&server).is_some_and(has_all)),
             // This server will vote for the successor.
-            server => leader.learners.get(&server).is_some_and(has_all),
+            Some(server) => leader.learners.get(&server).is_some_and(has_all),
         }
     }
 
     /// Returns the requested successor, or else the best one: among responsive voters with disk space, the longest log, then the highest
-    /// id. Returns 0 if there is none or this server does not lead.
-    pub(in crate::zab) fn best_successor(&self) -> u16 {
-        let ZabRole::Leader(leader) = &self.role else { return 0 };
-        if leader.successor > 0 {
+    /// id. Returns `None` if there is none or this server does not lead.
+    pub(in crate::zab) fn best_successor(&self) -> Option<u16> {
+        let ZabRole::Leader(leader) = &self.role else { return None };
+        if leader.successor.is_some() {
             return leader.successor;
         }
         let could = |(id, learner): &(&u16, &Learner)| learner.could_lead() && self.voters.is_voter(**id) && self.hears(**id);
-        leader.learners.iter().filter(could).map(|(id, learner)| (learner.acked, *id)).max().map_or(0, |(_, id)| id)
+        leader.learners.iter().filter(could).map(|(id, learner)| (learner.acked, *id)).max().map(|(_, id)| id)
     }
 
     /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up in time.
@@ -72,14 +72,14 @@ impl Zab {
             return TransferOutcome::Unable;
         }
         leader.yielding_since_ms = Some(now_ms);
-        leader.successor = server;
+        leader.successor = Some(server);
         TransferOutcome::Begun
     }
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
     pub fn make_way(&mut self) -> bool {
         let (now_ms, heir, could) = (self.now_ms, self.best_successor(), self.others_can_lead(Zxid::begin(self.epoch())));
-        let Some(leader) = self.leader().filter(|leader| leader.established && could && heir > 0) else { return false };
+        let Some(leader) = self.leader().filter(|leader| leader.established && could && heir.is_some()) else { return false };
         leader.yielding_since_ms.get_or_insert(now_ms);
         leader.successor = heir;
         true
@@ -102,9 +102,9 @@ impl Zab {
                 tracing::warn!("transferring leadership: disk is full");
                 leader.yielding_since_ms = Some(now_ms);
             }
-            Some(since_ms) if !may && leader.successor == 0 || now_ms >= since_ms + timeout_ms => {
+            Some(since_ms) if !may && leader.successor.is_none() || now_ms >= since_ms + timeout_ms => {
                 leader.yielding_since_ms = None;
-                leader.successor = 0;
+                leader.successor = None;
                 leader.kept_since_ms = now_ms;
             }
             _ => {}
@@ -125,10 +125,10 @@ impl Zab {
                 falconer_wire::mark!("leadership transferred by a removed voter");
                 Cause::TransferAfterRemoval
             } else if let ZabRole::Leader(leader) = &self.role
-                && leader.successor > 0
+                && let Some(successor) = leader.successor
             {
                 falconer_wire::mark!("leadership transferred to a chosen successor");
-                Cause::TransferTo(leader.successor)
+                Cause::TransferTo(successor)
             } else {
                 falconer_wire::mark!("leadership transferred because of a full disk");
                 Cause::TransferForSpace
