@@ -18,7 +18,11 @@ fn main() {
     let fixed = std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok());
     let now = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs() as i64);
     println!("cargo::rustc-env=FALCONER_BUILD_DATE={}", date::build_date(fixed.unwrap_or_else(now)));
-    let in_crate = |name: &str| modules_that_log(&Path::new("..").join(name), &format!("falconer_{name}"));
+    let in_crate = |name: &str| match Path::new("..").join(name) {
+        dir if dir.is_dir() => modules_that_log(&dir, &format!("falconer_{name}")),
+        // In a package, the crates are not side by side.
+        _ => vec![format!("falconer_{name}::*")],
+    };
     let mut modules = ["auth", "cli", "core", "runtime"].map(in_crate).concat();
     modules.sort_unstable();
     println!("cargo::rustc-env=FALCONER_MODULES={}", modules.join(" "));

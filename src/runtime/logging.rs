@@ -16,7 +16,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Space-separated list of all modules that emit log events.
+/// Space-separated list of all modules that emit log events. `CRATE::*` stands for any module of a crate.
 const MODULES: &str = env!("FALCONER_MODULES");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
 const LEADING_DIRECTIVES: &str = "glommio=error";
@@ -176,7 +176,8 @@ fn check(directive: &str) -> Result<(), String> {
 
 /// Returns true if the module or one of its submodules emits log events.
 fn is_known_module(module: &str) -> bool {
-    MODULES.split(' ').any(|known| known.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::")))
+    let contains = |outer: &str, inner: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
+    MODULES.split(' ').any(|known| contains(module, known) || known.strip_suffix("::*").is_some_and(|name| contains(name, module)))
 }
 
 /// Rewrites a directive for a `falconer::` path into directives for the targets that its events have. Leaves others unchanged.

@@ -91,7 +91,7 @@ macro_rules! asset {
         ConsoleAsset {
             path: $path,
             content_type: concat!($content_type, "; charset=utf-8"),
-            body: include_str!(concat!("../../console/", $file)),
+            body: include_str!(concat!("../console/", $file)),
         }
     };
 }

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 /// Built-in profiles.
 const PROFILES: [(&str, &str); 5] = [
-    ("default", include_str!("../../../tuning/default.toml")),
-    ("throughput", include_str!("../../../tuning/throughput.toml")),
-    ("latency", include_str!("../../../tuning/latency.toml")),
-    ("small", include_str!("../../../tuning/small.toml")),
-    ("paranoid", include_str!("../../../tuning/paranoid.toml")),
+    ("default", include_str!("../profiles/default.toml")),
+    ("throughput", include_str!("../profiles/throughput.toml")),
+    ("latency", include_str!("../profiles/latency.toml")),
+    ("small", include_str!("../profiles/small.toml")),
+    ("paranoid", include_str!("../profiles/paranoid.toml")),
 ];
 
 /// Configuration sources, in increasing order of precedence.
