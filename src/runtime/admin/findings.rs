@@ -142,10 +142,20 @@ impl FindingList {
         self.0.push(Finding { severity, what, advice: advice.into() });
     }
 
-    /// Checks that there is exactly one leader.
+    /// Checks that there is exactly one leader. A standalone server counts as one.
     fn quorum(&mut self, servers: &[SurveyedServer], listed: &[ListedServer]) {
-        let leads = |seen: &&SurveyedServer| seen.status.as_ref().is_some_and(|status| status.leads() && status.serving);
-        let leaders: Vec<String> = servers.iter().filter(leads).map(SurveyedServer::name).collect();
+        let mut standalone_ids = Vec::new();
+        let mut leads = |status: &ServerStatus| {
+            if status.mode != ServerMode::Standalone.name() {
+                return status.leads();
+            }
+            // One server may have been named under two addresses.
+            let is_repeated = status.cluster_id.is_some() && standalone_ids.contains(&status.cluster_id);
+            standalone_ids.push(status.cluster_id.clone());
+            !is_repeated
+        };
+        let leaders = servers.iter().filter(|seen| seen.status.as_ref().is_some_and(|status| status.serving && leads(status)));
+        let leaders: Vec<String> = leaders.map(SurveyedServer::name).collect();
         if leaders.len() > 1 {
             let what = format!("Found {} separate ensembles with different data, led by {}.", leaders.len(), leaders.join(" and "));
             let advice =
@@ -331,6 +341,17 @@ mod tests {
         assert_eq!((found.len(), verdict(&servers, &found).as_str()), (0, "Healthy: 3 servers are serving clients."));
         let alone = [server(0, "standalone")];
         assert_eq!(verdict(&alone, &findings(&alone, &[])), "Healthy.");
+    }
+
+    #[test]
+    fn a_standalone_server_beside_others_is_a_separate_ensemble() {
+        let (mut servers, listed) = three();
+        servers[0] = server(1, "standalone");
+        assert!(findings(&servers, &listed)[0].what.starts_with("Found 2 separate ensembles"));
+        let mut two = [server(0, "standalone"), server(0, "standalone")];
+        assert!(findings(&two, &[])[0].what.starts_with("Found 2 separate ensembles"));
+        two.iter_mut().for_each(|seen| status(seen).cluster_id = Some("1".into()));
+        assert_eq!(findings(&two, &[]), []);
     }
 
     #[test]
