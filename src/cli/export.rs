@@ -19,6 +19,7 @@ use falconer_runtime::logging::tell_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
@@ -90,6 +91,7 @@ impl Export {
         // The most recent log among a majority contains every acknowledged write.
         let best = sources.iter().max_by_key(|source| source.found.tail.zxid).expect("there is at least one source");
         self.to.iter().try_for_each(|dir| ensure_no_data(dir))?;
+        ensure_distinct(&self.to)?;
         let state = load_state(&best.disk, &best.found, best.found.tail.zxid, hash_seed(), |_| ()).map_err(|error| error.to_string())?;
         warn_about_minority(&sources, &state);
         let (mut contents, mut staged) = (TreeSummary::default(), Vec::new());
@@ -135,6 +137,14 @@ fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
     if ensemble.is_quorum(|server| unread.iter().skip(usize::from(is_read(0))).any(|unread| *unread == server)) {
         let unread = unread.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         tell_line!("warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}");
+    }
+}
+
+fn ensure_distinct(dirs: &[PathBuf]) -> Result<(), String> {
+    let mut seen = BTreeSet::new();
+    match dirs.iter().find(|dir| fs::canonicalize(dir).is_ok_and(|dir| !seen.insert(dir))) {
+        Some(dir) => Err(format!("--to names the directory {} twice", dir.display())),
+        None => Ok(()),
     }
 }
 

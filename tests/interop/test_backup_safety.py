@@ -173,6 +173,13 @@ def test_every_reader_takes_every_backup(make_server, tmp_path, origin):
     assert read(server, "/app") == b"later"
 
 
+def test_a_backup_that_has_lost_its_contents_is_corrupt(tmp_path):
+    for contents in (b"", bytes(4096)):
+        (tmp_path / "monday.backup").write_bytes(contents)
+        for command in ("inspect", "verify"):
+            falconer(command, tmp_path / "monday.backup", code=3)
+
+
 def test_a_custom_command_url(make_server, tmp_path):
     server = start(with_admin_port(make_server, {"admin.commandURL": "/zk/admin"}))
     write(server, "/app", b"saved")

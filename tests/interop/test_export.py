@@ -32,8 +32,9 @@ def test_a_missing_log_directory_is_not_called_corrupt(stopped, tmp_path):
     assert done.returncode == 1 and f"--from {stopped.data_dir},LOGDIR" in done.stderr and "corrupt" not in done.stderr, done.stderr
 
 
-def test_a_failed_export_writes_to_no_target(stopped, tmp_path):
-    done = falconer("export", stopped.home / "zoo.cfg", "--to", tmp_path, tmp_path / "missing")
+@pytest.mark.parametrize("second", ["missing", "."])
+def test_a_failed_export_writes_to_no_target(stopped, tmp_path, second):
+    done = falconer("export", stopped.home / "zoo.cfg", "--to", tmp_path, tmp_path / second)
     assert done.returncode == 1 and not list(tmp_path.iterdir()), done.stderr
 
 

@@ -70,7 +70,10 @@ fn inspect(file: &Path, after: Option<Zxid>, to: &mut ChangePrinter) -> Result<(
     let mut source = BufReader::new(File::open(file).map_err(unreadable)?);
     let mut magic = Vec::new();
     source.by_ref().take(8).read_to_end(&mut magic).map_err(unreadable)?;
-    let is_unused = magic.iter().all(|byte| *byte == 0);
+    // A log file exists before its first record. Any other file that is empty or starts with zeros has lost its contents.
+    let is_log = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log."))
+        || file.extension().is_some_and(|end| end == "changes");
+    let is_unused = is_log && magic.iter().all(|byte| *byte == 0);
     match magic.get(..4) {
         Some(b"FSEG") => segment(file, after, to),
         _ if after.is_some() && is_unused => Ok(()),
