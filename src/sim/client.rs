@@ -104,6 +104,8 @@ pub struct SimClient {
     pub(crate) is_patient: bool,
     /// Declines a read-only session, which the checker does not model.
     pub(crate) must_write: bool,
+    /// Directs some of its writes at the subtree with the quota.
+    pub(crate) tests_quota: bool,
     id: u64,
     dice: SimRng,
     manners: Misbehaviours,
@@ -155,6 +157,7 @@ impl SimClient {
             swarm: RequestMix::roll(focus, id, &mut dice),
             is_patient: false,
             must_write: false,
+            tests_quota: false,
             id,
             manners: Misbehaviours::roll(focus, &mut dice),
             linearizable_reads,
@@ -342,6 +345,9 @@ impl SimClient {
                 self.ask(ask, None, checker, now_ms);
             }
             return;
+        }
+        if self.tests_quota && dice.chance(40) {
+            return self.ask(crate::model::quota::write(dice), None, checker, now_ms);
         }
         let class = self.swarm.pick(dice);
         match self.swarm.ask(class, dice, &self.recent) {

@@ -2,6 +2,7 @@
 
 use super::Model;
 use crate::ask::SimRequest;
+use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Acl;
@@ -14,16 +15,30 @@ const STATS: &str = "/zookeeper/quota/a/zookeeper_stats";
 const NODES_MAX: i64 = 3;
 const BYTES_MAX: i64 = 50;
 
-/// Returns the request that sets the quota.
-pub(crate) fn request() -> SimRequest {
-    let create = |path: &str, data: String| SimRequest::Create {
+fn create(path: &str, data: String) -> SimRequest {
+    let acl = vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
+    SimRequest::Create {
         op: opcode::CREATE,
         path: path.into(),
         data: Some(data.into_bytes()),
-        acl: vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }],
+        acl,
         mode: CreateMode::Persistent,
         ttl_ms: 0,
-    };
+    }
+}
+
+/// Returns a write that keeps the subtree close to its limits.
+pub(crate) fn write(dice: &mut SimRng) -> SimRequest {
+    let (path, data) = (*dice.pick(&[TOP, "/a/w", "/a/x", "/a/y", "/a/z"]), "q".repeat(dice.below(BYTES_MAX as usize / 2)));
+    match dice.below(5) {
+        0 => SimRequest::SetData { path: path.into(), data: Some(data.into_bytes()), version: -1 },
+        1 | 2 if path != TOP => SimRequest::Delete { path: path.into(), version: -1 },
+        _ => create(path, data),
+    }
+}
+
+/// Returns the request that sets the quota.
+pub(crate) fn request() -> SimRequest {
     let limits = format!("count=-1,bytes=-1=;byteHardLimit={BYTES_MAX};countHardLimit={NODES_MAX}");
     SimRequest::Multi(vec![create(PARENT, String::new()), create(LIMITS, limits), create(STATS, "count=0,bytes=0".into())])
 }

@@ -33,7 +33,7 @@ impl ClientSlot {
             client.behave();
         }
         client.swarm.servers = plan.servers();
-        client.must_write = plan.read_only;
+        (client.must_write, client.tests_quota) = (plan.read_only, plan.quota);
         if plan.reconfigures && id == 0 {
             client.operate();
         }
