@@ -37,21 +37,26 @@ class PositionLost(Exception):
 def follow(urls: list[str], path: str, position: str | None) -> Iterator[Event]:
     """Yields every event after `position` once and in order. Without a position, starts with a snapshot."""
     query = urllib.parse.urlencode({"path": path, "from": "snapshot"}, quote_via=urllib.parse.quote)
+    is_connected = True
     for url in itertools.cycle(urls):
+        failure = "the stream ended"
         request = urllib.request.Request(f"{url}/api/feed?{query}", headers={"Last-Event-ID": position} if position else {})
         try:
             with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
                 for event in parse(response):
-                    position = event.position
+                    position, is_connected = event.position, True
                     yield event
         except urllib.error.HTTPError as error:
             if error.code == 410:
                 raise PositionLost(json.load(error)["error"]) from None
             if error.code not in (429, 503):
                 raise
-            print(f"{url}: {error}", file=sys.stderr)
+            failure = str(error)
         except (OSError, http.client.HTTPException) as error:
-            print(f"{url}: {error}", file=sys.stderr)
+            failure = str(error)
+        if is_connected:
+            print(f"disconnected, retrying: {url}: {failure}", file=sys.stderr)
+        is_connected = False
         time.sleep(0.2)
 
 
