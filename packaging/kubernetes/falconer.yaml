@@ -142,7 +142,7 @@ spec:
               containerPort: 2888
             - name: metrics
               containerPort: 7000
-          # The port opens after the server has verified its data files. This allows ten minutes for that.
+          # Allows ten minutes for the first response.
           startupProbe:
             httpGet:
               path: /livez

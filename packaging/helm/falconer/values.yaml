@@ -43,7 +43,7 @@ resources:
   limits:
     memory: 2Gi
 
-# Time that a starting server may take to verify its data files.
+# Time that a starting server may take to answer its first probe.
 startupTimeoutSeconds: 600
 
 podDisruptionBudget:
