@@ -22,7 +22,9 @@ FEED, FEED_CREDIT, FEED_STOP, FEED_XID = 2020, 2021, 2022, -32
 NOW, SNAPSHOT, ZXID, POSITION = range(4)
 CREATED, DELETED, DATA_CHANGED, ACL_CHANGED, REVOKED, EXISTING = 1, 2, 3, 5, 6, 7
 TOO_OLD, RESTORED, OTHER_ENSEMBLE, NOT_IN_HISTORY = 1, 2, 3, 4
-SETTINGS = {**servers.QUICK, "extendedTypesEnabled": "true", "znode.container.checkIntervalMs": 100}
+# The raw clients do not ping.
+SESSION_MS = 600_000
+SETTINGS = {**servers.QUICK, "maxSessionTimeout": SESSION_MS, "extendedTypesEnabled": "true", "znode.container.checkIntervalMs": 100}
 REPLAY = {**SETTINGS, "watch.replay": "true"}
 ANN = [(31, "auth", "")]
 # Kills in each test of an ensemble. `.ci/long feed` raises it.
@@ -33,8 +35,16 @@ Change = namedtuple("Change", "kind path data stat")
 Group = namedtuple("Group", "position time changes")
 
 
+def slow(test):
+    return pytest.mark.may_skip("belongs to .ci/long")(pytest.mark.skipif("FEED_KILLS" not in os.environ, reason="set FEED_KILLS")(test))
+
+
 class FeedEndedError(Exception):
     pass
+
+
+def connect(port):
+    return wire.open_session(port, timeout_ms=SESSION_MS)
 
 
 def read_changes(reader):
@@ -51,7 +61,7 @@ def feed_record(path, start=NOW, position=(0, 0, 0), credit=0, recursive=True):
 
 class Consumer:
     def __init__(self, port, path, start=NOW, position=(0, 0, 0), credentials=None, **options):
-        self.connection = wire.open_session(port)
+        self.connection = connect(port)
         self.position, self.nodes, self.groups = None, [], []
         if credentials:
             self.connection.auth("digest", credentials)
@@ -100,7 +110,7 @@ def error_of(port, start, position):
 
 def test_every_kind_of_change_is_the_same_live_and_after_a_restart(make_server):
     server = make_server(SETTINGS).start()
-    client, owner = wire.open_session(server.port), wire.open_session(server.port)
+    client, owner = connect(server.port), connect(server.port)
     for path in ("/app", "/app/old", "/app/tree", "/app/tree/leaf"):
         client.create(path)
     owner.create("/app/owned", flags=wire.EPHEMERAL)
@@ -150,12 +160,12 @@ def test_every_kind_of_change_is_the_same_live_and_after_a_restart(make_server):
 
 def test_a_consumer_sees_only_what_it_may_read(make_server):
     server = make_server(SETTINGS).start()
-    ann = wire.open_session(server.port)
+    ann = connect(server.port)
     ann.auth("digest", b"ann:pw")
     ann.create("/secret", b"s", acl=ANN)
     ann.create("/secret/open")
     ann.create("/shared", b"1")
-    assert wire.open_session(server.port).code(FEED, feed_record("/secret")) == wire.NO_AUTH
+    assert connect(server.port).code(FEED, feed_record("/secret")) == wire.NO_AUTH
     live = Consumer(server.port, "/", SNAPSHOT).reach()
     assert [node.path for node in live.nodes if not node.path.startswith("/zookeeper")] == ["/", "/shared"]
     start = live.position
@@ -179,7 +189,7 @@ def test_a_consumer_sees_only_what_it_may_read(make_server):
 
 def test_bad_requests_and_foreign_positions_are_errors(make_server, tmp_path):
     server, other = make_server(SETTINGS).start(), make_server(SETTINGS).start()
-    client = wire.open_session(server.port)
+    client = connect(server.port)
     for record in (feed_record("no-slash"), feed_record("/" + "x" * 4096)):
         assert client.code(FEED, record) == wire.BAD_ARGUMENTS
     for record in (feed_record("/", start=4), feed_record("/", credit=-1), feed_record("/")[:-1]):
@@ -190,7 +200,7 @@ def test_bad_requests_and_foreign_positions_are_errors(make_server, tmp_path):
 
     # A copy of the data directory is put back, and the server then uses the same zxids for another history.
     def position_after_creating(name):
-        writer = wire.open_session(server.start().port)
+        writer = connect(server.start().port)
         writer.create(name)
         position = Consumer(server.port, "/").reach().position
         writer.create(f"{name}/later")
@@ -208,7 +218,7 @@ def test_bad_requests_and_foreign_positions_are_errors(make_server, tmp_path):
 
 def test_a_slow_consumer_holds_no_memory_and_misses_nothing(make_server):
     server = make_server({**SETTINGS, "feed.buffer_mb": 1}).start()
-    client = wire.open_session(server.port)
+    client = connect(server.port)
     client.create("/big")
     paused, deaf = Consumer(server.port, "/big", credit=1).reach(), Consumer(server.port, "/big").reach()
     for _ in range(100):
@@ -221,13 +231,12 @@ def test_a_slow_consumer_holds_no_memory_and_misses_nothing(make_server):
     assert metric(server, "feed_rebuilds") == 1
 
 
-@pytest.mark.may_skip("writes 800 MB; belongs to .ci/long")
-@pytest.mark.skipif("FEED_KILLS" not in os.environ, reason="set FEED_KILLS")
+@slow
 @pytest.mark.time_limit(300)
 @pytest.mark.parametrize("retention_s", [0, 3600])
 def test_retention_decides_whether_a_position_is_too_old(make_server, retention_s):
-    server = make_server({**REPLAY, "feed.retention_s": retention_s, "maxSessionTimeout": 600_000}).start()
-    client, watcher = wire.open_session(server.port), wire.open_session(server.port, timeout_ms=600_000)
+    server = make_server({**REPLAY, "feed.retention_s": retention_s}).start()
+    client, watcher = connect(server.port), connect(server.port)
     client.create("/big")
     seen = watcher.call(wire.ADD_WATCH, string("/small") + i32(0)).zxid
     watcher.close()
@@ -261,7 +270,7 @@ def restore_watches(port, hello, seen, persistent=(), recursive=()):
 @pytest.mark.parametrize("replay", ["false", "true"])
 def test_missed_events_precede_the_response_to_set_watches(make_server, replay):
     server = make_server({**SETTINGS, "watch.replay": replay}).start()
-    client, watcher = wire.open_session(server.port), wire.open_session(server.port)
+    client, watcher = connect(server.port), connect(server.port)
     client.auth("digest", b"ann:pw")
     seen = watcher.call(wire.ADD_WATCH, string("/r") + i32(1)).zxid
     watcher.close()
@@ -282,7 +291,7 @@ def test_missed_events_precede_the_response_to_set_watches(make_server, replay):
 
 def test_the_watermark_bounds_repeats_even_after_a_restart(make_server):
     server = make_server({**REPLAY, "tickTime": 100}).start()
-    client, watcher = wire.open_session(server.port), wire.open_session(server.port, timeout_ms=400)
+    client, watcher = connect(server.port), wire.open_session(server.port, timeout_ms=800)
     seen = watcher.call(wire.ADD_WATCH, string("/") + i32(1)).zxid
     client.create("/early")
     created = last_zxid(client)
@@ -311,7 +320,7 @@ def ensemble_under_load(settings):
     def write():
         numbers = itertools.count()
         for server in itertools.cycle(ensemble.servers):
-            with contextlib.suppress(OSError, wire.Closed, wire.Refused), contextlib.closing(wire.open_session(server.port)) as client:
+            with contextlib.suppress(OSError, wire.Closed, wire.Refused), contextlib.closing(connect(server.port)) as client:
                 while not stop.wait(0.002):
                     client.create(f"/load/{next(numbers):08}")
             if stop.wait(0.02):
@@ -320,12 +329,12 @@ def ensemble_under_load(settings):
     def finish():
         stop.set()
         writer.join()
-        client = wire.open_session(ensemble.leader().port)
+        client = connect(ensemble.leader().port)
         return last_zxid(client), [f"/load/{name}" for name in sorted(client.children("/load"))]
 
     writer = threading.Thread(target=write)
     try:
-        wire.open_session(ensemble.start().leader().port).create("/load")
+        connect(ensemble.start().leader().port).create("/load")
         yield ensemble, writer.start, finish
     finally:
         stop.set()
@@ -359,11 +368,12 @@ def test_a_consumer_gets_every_change_once_across_kills_and_elections():
             assert paths + [change.path for group in rest for change in group.changes] == created
 
 
+@slow
 @pytest.mark.time_limit(120 + 10 * KILLS)
 def test_the_stock_java_client_misses_nothing_and_curator_cache_stays_exact(tmp_path):
     jars = class_path()
     subprocess.run(["javac", "-d", tmp_path, "-cp", jars, SOURCES / "Replay.java"], timeout=COMPILE_LIMIT_S, check=True)
-    with ensemble_under_load({**REPLAY, "maxSessionTimeout": 60_000}) as (ensemble, start_writing, finish):
+    with ensemble_under_load(REPLAY) as (ensemble, start_writing, finish):
         command = ["java", "-Xmx512m", "-XX:+UseSerialGC", "-cp", f"{tmp_path}:{jars}", "Replay", ensemble.hosts, "/load"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as java:
             try:
