@@ -36,7 +36,7 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
                 Err(RecvTimeoutError::Timeout) => sys::release_own_pages(),
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            archive.expire(now_ms);
+            archive.expire(server.now().ms);
         }
     })?;
     Ok(sender)

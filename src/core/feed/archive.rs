@@ -75,8 +75,8 @@ pub struct FeedArchive<D: Disk> {
     cluster: u128,
     /// Each with the time of its last use. The most recently used one is last.
     spans: Vec<(Span<D::File>, u64)>,
-    /// The tree after the last rebuild, and the time at which that began.
-    tree: Option<(PastTree, u64)>,
+    /// The tree after the last rebuild, and the time at which [`FeedArchive::expire`] first saw it. A rebuild can take long.
+    tree: Option<(PastTree, Option<u64>)>,
 }
 
 impl<D: Disk> FeedArchive<D> {
@@ -103,7 +103,7 @@ impl<D: Disk> FeedArchive<D> {
 
     /// Drops the tree and the spans that are no longer used.
     pub fn expire(&mut self, now_ms: u64) {
-        self.tree.take_if(|(_, used_ms)| now_ms >= *used_ms + TREE_IDLE_MS);
+        self.tree.take_if(|(_, since_ms)| now_ms >= *since_ms.get_or_insert(now_ms) + TREE_IDLE_MS);
         self.spans.retain(|(_, used_ms)| now_ms < used_ms + SPAN_IDLE_MS);
     }
 
@@ -178,7 +178,7 @@ impl<D: Disk> FeedArchive<D> {
             self.spans.remove(0);
         }
         self.spans.push((span, now_ms));
-        self.tree = Some((tree, now_ms));
+        self.tree = Some((tree, None));
         Ok(())
     }
 }
