@@ -160,7 +160,7 @@ spec:
               port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
-          # The server reads this memory limit and lets nodes and sessions use three quarters of it.
+          # The server reads this memory limit and divides it between the tree, its clients and its own work.
           resources:
             requests:
               cpu: "1"

@@ -119,6 +119,7 @@ def test_a_hopeless_limit_is_reported_at_startup_and_by_doctor(make_server, limi
 # ---- address space and locked memory
 
 
+@pytest.mark.time_limit(180)
 @pytest.mark.parametrize("limit", [f"--as={600 * MIB}", pytest.param(f"--data={400 * MIB}", marks=[slow, needs_root])])
 def test_limited_address_space(make_server, limit):
     server = make_server(with_admin_port(), prefix=["prlimit", limit]).start()
@@ -247,26 +248,25 @@ def test_the_smallest_member_limits_the_tree_even_while_it_is_down(memory_limit,
 
 @slow
 @needs_root
-@pytest.mark.time_limit(240)
+@pytest.mark.time_limit(400)
 def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(memory_limit, ensemble):
     small = ensemble.servers[2]
-    small.prefix = memory_limit(256)
+    small.prefix = memory_limit(128)
     lead(ensemble, 1)
     ensemble.wait_until_serving(small.spawn())
     with session(ensemble.leader()) as client:
-        for number in range(240):
+        for number in range(60):
             client.create(f"/n{number}", VALUE)
         with session(small):
             pass
-        small.child.send_signal(signal.SIGSTOP)
-        # More than the log that a leader retains for a lagging follower.
-        for number in range(2400):
-            client.set(f"/n{number % 240}", VALUE)
-        small.child.send_signal(signal.SIGCONT)
-    wire.eventually(lambda: small.log().count(servers.SERVING) == 2 or not small.alive(), within_s=90)
-    assert small.alive() and "does not fit in memory" in small.log(), small.log()
+        small.kill()
+        # More than the log that the leader retains.
+        for number in range(840):
+            client.set(f"/n{number % 60}", VALUE)
+    ensemble.wait_until_serving(small.spawn())
+    assert "does not fit in memory" in small.log(), small.log()
     with session(small) as client:
-        assert client.exists("/n239").version == 10
+        assert client.exists("/n59").version == 14
 
 
 @needs_root

@@ -35,7 +35,7 @@ persistence:
   # If empty, the cluster's default class.
   storageClassName: ""
 
-# The server starts one thread per requested CPU, and lets nodes and sessions use three quarters of the memory limit.
+# The server starts one thread per requested CPU, and divides the memory limit between the tree, its clients and its own work.
 resources:
   requests:
     cpu: "1"

@@ -30,7 +30,9 @@ impl FileDisk {
         self.reserves.get_or_init(|| dirs.into_iter().map(|dir| DiskReserve::new(dir, reserve_bytes)).collect());
         let disk = Arc::downgrade(self);
         let refill = move || {
-            while disk.upgrade().map(|disk| disk.reserves().iter().for_each(DiskReserve::refill)).is_some() {
+            while let Some(disk) = disk.upgrade() {
+                disk.reserves().iter().for_each(DiskReserve::refill);
+                drop(disk);
                 thread::sleep(REFILL_EVERY);
             }
         };
