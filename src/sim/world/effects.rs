@@ -117,6 +117,8 @@ impl World {
             self.after(delay_us, SimEvent::DiskDone { server, incarnation });
         }
         for lane in TaskLane::ALL {
+            // Work on the tree needs no disk. Slowing it too is a fault of its own, which liveness checks must not combine with the other.
+            let slow = if lane == TaskLane::Tree && self.plan.is_lastingly_slow() && !self.plan.offloads { 1 } else { slow };
             let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("the process is running");
             let thread = process.thread(lane);
             if !thread.tasks.is_empty() && !std::mem::replace(&mut thread.busy, true) {
