@@ -108,11 +108,14 @@ pub enum ToSequencer<'a> {
     Report {
         at_ms: u64,
     },
+    /// A request is arriving whose copies will hold up the event loops of all servers.
+    LargeRequest,
 }
 
 const SUBMIT: u32 = 1;
 const TOUCH: u32 = 2;
 const REPORT: u32 = 3;
+const LARGE_REQUEST: u32 = 5;
 /// Like [`SUBMIT`], with a [`LocalSessionInfo`] after the fixed part.
 const LOCAL_SUBMIT: u32 = 4;
 const LOCAL_BYTES: usize = SessionParams::BYTES + 8;
@@ -220,6 +223,10 @@ impl<'a> ToSequencer<'a> {
                 out.extend_from_slice(&REPORT.to_le_bytes());
                 out.extend_from_slice(&at_ms.to_le_bytes());
             }
+            ToSequencer::LargeRequest => {
+                out.extend_from_slice(&4u32.to_le_bytes());
+                out.extend_from_slice(&LARGE_REQUEST.to_le_bytes());
+            }
         }
     }
 
@@ -233,6 +240,7 @@ impl<'a> ToSequencer<'a> {
             }
             TOUCH => ToSequencer::Touch { session: u64_at(4) as i64 },
             REPORT => ToSequencer::Report { at_ms: u64_at(4) },
+            LARGE_REQUEST => ToSequencer::LargeRequest,
             kind => panic!("unknown kind {kind} of record for the sequencer"),
         }
     }
@@ -286,6 +294,7 @@ mod tests {
             ToSequencer::Submit(of_local),
             ToSequencer::Touch { session: -1 },
             ToSequencer::Report { at_ms: 1 << 40 },
+            ToSequencer::LargeRequest,
         ] {
             let mut bytes = Vec::new();
             message.encode(&mut bytes);

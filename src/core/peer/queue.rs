@@ -146,6 +146,10 @@ impl Reassembly {
         if self.fields.len() + bytes.len() > PEER_FRAME_BYTES_MAX {
             return Err(PeerFrameError::Length(self.fields.len() + bytes.len()));
         }
+        // Moving a large message as it grows would stall the event loop. Reserved pages are only allocated on first use.
+        if self.fields.len() > SEND_BYTES_MAX {
+            self.fields.reserve_exact(PEER_FRAME_BYTES_MAX - self.fields.len());
+        }
         self.fields.extend_from_slice(bytes);
         Ok((*last == 1).then(|| PeerFrame { fields: std::mem::take(&mut self.fields), batch: None }))
     }

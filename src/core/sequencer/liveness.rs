@@ -2,6 +2,7 @@
 
 use super::Sequencer;
 use super::deadlines::SessionHolder;
+use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;
 use falconer_wire::mutant;
 
 impl Sequencer {
@@ -17,6 +18,14 @@ impl Sequencer {
             self.zab.keep_alive(now_ms);
         }
         self.drain_zab_effects(now_ms);
+    }
+
+    /// Keeps the ensemble patient until a large request of this server has committed, which takes long on a slow link.
+    pub(super) fn announce_large_request_in_flight(&mut self, now_ms: u64) {
+        let may_be_large = self.forwarded.bytes() > FRAME_BYTES_BASIC_MAX && self.zab.may_announce_large_request(now_ms);
+        if may_be_large && self.forwarded.longest_bytes() > FRAME_BYTES_BASIC_MAX {
+            self.zab.announce_large_request(now_ms);
+        }
     }
 
     /// Returns how long a peer link may receive nothing before it is closed.

@@ -421,6 +421,10 @@ impl Sequencer {
                 }
                 None => self.touches.heard(session),
             },
+            ToSequencer::LargeRequest => {
+                self.zab.announce_large_request(now_ms);
+                self.drain_zab_effects(now_ms);
+            }
             ToSequencer::Report { at_ms } => {
                 if let Some(leader) = self.leadership.leader_mut() {
                     leader.deadlines.report(SessionHolder::Shard(shard), at_ms);
@@ -443,6 +447,7 @@ impl Sequencer {
 
     /// Like [`Sequencer::tick`]. Without `indexed`, reaping is postponed.
     pub(crate) fn view_tick(&mut self, state: &TreeView, indexed: Option<&TreeState>, now_ms: u64, wall_ms: i64) {
+        self.announce_large_request_in_flight(now_ms);
         self.zab.tick(now_ms);
         self.drain_zab_effects(now_ms);
         self.report_quorum();

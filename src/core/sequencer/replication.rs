@@ -132,6 +132,10 @@ impl Sequencer {
             None if fields.first() == Some(&MemoryLimits::KIND) => {
                 return self.on_memory_announcement(peer, fields).map_or_else(|bad| self.bad_peer(peer, &bad), Some);
             }
+            None if fields == [crate::zab::message::LARGE_REQUEST] => {
+                self.zab.on_large_request(now_ms);
+                return Some(());
+            }
             None => PeerMessage::decode(fields),
         };
         self.receive(peer, message, state, now_ms, wall_ms)

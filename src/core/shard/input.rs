@@ -1,8 +1,10 @@
 //! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front, possibly thousands one by one, and each
 //! byte is moved once on average.
 
-/// Moving more than this would stall the event loop, so capacity for the longest setWatches is reserved at once. Its pages are only
-/// allocated on first use.
+use falconer_wire::limits::FRAME_BYTES_CEILING;
+
+/// Moving more than this would stall the event loop, so capacity for the whole frame or the longest setWatches is reserved at once. Its
+/// pages are only allocated on first use.
 const LONG_BYTES: usize = 2 << 20;
 
 /// Buffered input of one connection.
@@ -24,7 +26,8 @@ impl InputBuffer {
 
     pub fn add(&mut self, bytes: &[u8]) {
         if self.bytes.len() > LONG_BYTES && bytes.len() > self.bytes.spare_capacity_mut().len() {
-            self.bytes.reserve(8 * LONG_BYTES);
+            let frame_bytes = self.waiting().first_chunk().map_or(0, |len| u32::from_be_bytes(*len) as usize).min(FRAME_BYTES_CEILING);
+            self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
         }
         self.bytes.extend_from_slice(bytes);
     }

@@ -6,13 +6,16 @@ use super::scheduler::WaitReason;
 use super::{Shard, ShardAction};
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::handoff::message::is_sequenced;
+use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
 use falconer_wire::limits::WRITE_WORK_MAX;
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
+
+/// The sequencer is told whenever this much more of one request has arrived.
+const LARGE_REQUEST_STEP_BYTES: usize = 4 << 20;
 
 impl Shard {
     /// Handles bytes received from a socket.
@@ -22,7 +25,11 @@ impl Shard {
                 return;
             }
             let used = if conn.input.is_empty() { shard.execute(conn, bytes) } else { 0 };
+            let before = conn.unparsed();
             conn.input.add(&bytes[used..]);
+            if conn.unparsed() / LARGE_REQUEST_STEP_BYTES > before / LARGE_REQUEST_STEP_BYTES {
+                shard.submits.push(ToSequencer::LargeRequest);
+            }
             shard.run(conn);
             shard.enforce_unparsed_limit(conn);
         });

@@ -2,15 +2,17 @@
 //!
 //! * Any part of a message is a sign of life, except election messages, which a server also sends after it has given up its role.
 //! * Time in which this server did not run is not a peer's silence.
+//! * Copying a large node holds up an event loop, so the server that receives one warns the others first.
 //! * A follower whose leader is overdue first polls the other voters, and keeps following unless a quorum has lost the leader too. A delay
 //!   on one link therefore costs no synchronisation and no client connection.
 
 use super::follower::FollowerStage;
-use super::message::PeerMessage;
+use super::message::{EncodedPeerMessage, PeerMessage};
 use super::timeouts::Silence;
 use super::transitions::Cause;
-use super::{Zab, ZabRole};
+use super::{Zab, ZabEffect, ZabRole};
 use falconer_wire::members::NO_SERVER;
+use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
@@ -108,6 +110,28 @@ impl Zab {
             ZabRole::Leader(leader) => leader.learners.get_mut(&peer).into_iter().for_each(|learner| learner.heard_ms = now_ms),
             _ => {}
         }
+    }
+
+    /// Whether the ensemble takes large requests, and none was announced within the election timeout.
+    pub(crate) fn may_announce_large_request(&self, now_ms: u64) -> bool {
+        self.version() >= version::LARGE_TRANSACTIONS && now_ms >= self.next_large_request_ms
+    }
+
+    /// Makes every server allow for the pauses that a large request causes.
+    pub(crate) fn announce_large_request(&mut self, now_ms: u64) {
+        if !self.may_announce_large_request(now_ms) {
+            return;
+        }
+        self.next_large_request_ms = now_ms + self.config.election_timeout_ms;
+        self.on_large_request(now_ms);
+        let reads_it = |peer: &u16| self.outbox.version_of(*peer) >= version::LARGE_TRANSACTIONS;
+        for peer in self.outbox.peers().filter(reads_it).collect::<Vec<_>>() {
+            self.outbox.push(ZabEffect::Send { peer, message: EncodedPeerMessage::large_request() });
+        }
+    }
+
+    pub(crate) fn on_large_request(&mut self, now_ms: u64) {
+        self.timeouts.expect_pauses(now_ms);
     }
 
     /// Returns how long a link may receive nothing before it is closed.

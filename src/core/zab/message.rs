@@ -205,7 +205,7 @@ impl EncodedPeerMessage {
     pub(crate) fn priority(&self) -> Priority {
         match self.head[4] {
             APPEND if self.batch.is_none() => Priority::Urgent,
-            ACK | TOUCH | ANSWER | SEEN => Priority::Urgent,
+            ACK | TOUCH | ANSWER | SEEN | LARGE_REQUEST => Priority::Urgent,
             PRE_VOTE..=SNAPSHOT_WANTED | STEP_DOWN | COUNTS | FEEDS | FED_BY => Priority::Ordered,
             _ => Priority::Bulk,
         }
@@ -230,6 +230,11 @@ impl EncodedPeerMessage {
         let len = (head.len() - 4 + batch.bytes().len()) as u32;
         head[..4].copy_from_slice(&len.to_le_bytes());
         self.batch = Some(batch);
+    }
+
+    /// Encodes the announcement of a large request.
+    pub(super) fn large_request() -> EncodedPeerMessage {
+        EncodedPeerMessage { head: Arc::new([&1u32.to_le_bytes()[..], &[LARGE_REQUEST]].concat()), batch: None }
     }
 
     /// Encodes a repair response.
@@ -288,6 +293,8 @@ const LACKS: u8 = 17;
 const LENDS: u8 = 18;
 const FEEDS: u8 = 19;
 const FED_BY: u8 = 20;
+/// A frame without fields, which is not a [`PeerMessage`]: the sender is handling a large request.
+pub(crate) const LARGE_REQUEST: u8 = 41;
 
 /// Bits of the `NewEpoch` term byte that hold the term. The rest hold the version.
 const TERM_BITS: u32 = 2;

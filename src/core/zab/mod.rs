@@ -158,6 +158,8 @@ pub struct Zab {
     /// The start of the last loop iteration, and the last heartbeat sent in place of one.
     iteration_ms: u64,
     kept_alive_ms: u64,
+    /// The earliest time for announcing a large request again.
+    next_large_request_ms: u64,
     /// The start of the last promise write.
     promising_since_ms: u64,
     /// Set once the leader turns out to lack committed writes of this server, which then takes no further part.
@@ -216,6 +218,7 @@ impl Zab {
             abandoned: None,
             iteration_ms: now_ms,
             kept_alive_ms: now_ms,
+            next_large_request_ms: 0,
             promising_since_ms: now_ms,
             conflict: None,
             has_left: false,

@@ -123,6 +123,13 @@ impl Timeouts {
         self.lateness[of as usize].raise(lateness_ms, now_ms, self.half_life_ms);
     }
 
+    /// Raises the timeouts to about `syncLimit`, from where they decay as usual.
+    pub fn expect_pauses(&mut self, now_ms: u64) {
+        for measured in self.lateness.iter_mut().chain([&mut self.commit]) {
+            measured.raise(self.sync_limit_ms / DELAY_FACTOR, now_ms, self.half_life_ms);
+        }
+    }
+
     pub fn on_commit(&mut self, took_ms: u64, now_ms: u64) {
         self.commit.raise(took_ms, now_ms, self.half_life_ms);
     }

@@ -71,3 +71,19 @@ fn a_leader_steps_down_for_its_disk_only_if_the_others_are_faster() {
         assert_eq!(net.leader() == Some((leader, epoch)), others_too);
     }
 }
+
+#[test]
+fn a_large_request_excuses_a_pause_of_the_leader_for_a_while() {
+    let (mut net, leader, epoch, others) = led(500);
+    let keeps_leader_for = |net: &mut ZabTestNet, ms| {
+        net.cut = BTreeSet::from([leader]);
+        net.wait(ms);
+        net.cut.clear();
+        net.wait(100);
+        net.leader() == Some((leader, epoch))
+    };
+    others.iter().chain([&leader]).for_each(|server| net.zab(*server).on_large_request(500));
+    assert!(keeps_leader_for(&mut net, 4000));
+    net.wait(35_000);
+    assert!(!keeps_leader_for(&mut net, 500));
+}
