@@ -1,24 +1,26 @@
-//! Speeds up startup by using two CPUs.
+//! Speeds up startup by using several CPUs.
 //!
-//! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Batches are then
-//! applied while the next ones are read and verified. A process that has just written the directory passes its tree instead.
+//! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Its chunks,
+//! and then the log's batches, are applied while the next ones are read and verified. Siblings are sorted on all CPUs. A process that has
+//! just written the directory passes its tree instead.
 
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
 use falconer_core::log::recovery::{RecoveredLog, named_snapshot};
-use falconer_core::log::snapshot::SnapshotPointer;
-use falconer_core::pipeline::{load_snapshot, replay};
+use falconer_core::log::snapshot::{self, SnapshotPointer};
+use falconer_core::pipeline::replay;
 use falconer_core::tree::TreeState;
+use falconer_core::tree::snapshot::{LoadJob, SnapshotLoader};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{Builder, JoinHandle};
 
-/// Maximum number of batches read but not yet applied.
+/// Maximum number of batches or snapshot chunks read but not yet applied.
 const READ_AHEAD: usize = 32;
 
 /// A locked data directory that this process has written, with the results of recovering and loading it.
@@ -41,12 +43,7 @@ impl SnapshotPreload {
     pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<SnapshotPreload> {
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
-            let progress = |bytes| {
-                read_bytes.fetch_add(bytes, Ordering::Relaxed);
-            };
-            // The regular load path hits the same error and reports it.
-            let state = load_snapshot(&*disk, &pointer, cluster, hash_seed(), progress).ok()?;
-            Some((pointer, state))
+            Some((pointer, load_snapshot(&disk, pointer, cluster, &read_bytes)?))
         };
         Ok(SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load)?))
     }
@@ -61,6 +58,47 @@ impl SnapshotPreload {
             SnapshotPreload::Loaded(state) => Some(*state),
         }
     }
+}
+
+/// Loads a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular load path hits the
+/// same error and reports it.
+fn load_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_bytes: &AtomicU64) -> Option<TreeState> {
+    let ((sender, chunks), (give_back, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+    let read = move || {
+        let hand_on = |chunk: &[u8]| {
+            let mut copy: Vec<u8> = spares.try_recv().unwrap_or_default();
+            chunk.clone_into(&mut copy);
+            sender.send(copy).expect("the receiver drains every chunk");
+        };
+        let progress = |bytes| {
+            read_bytes.fetch_add(bytes, Ordering::Relaxed);
+        };
+        snapshot::read(disk, &pointer.file_name(), cluster, hand_on, progress)
+    };
+    let mut loader = SnapshotLoader::with_seed(true, hash_seed());
+    let found = std::thread::scope(|scope| {
+        let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read).ok()?;
+        for chunk in chunks {
+            loader.push(&chunk);
+            // The reader exits after the last chunk.
+            let _ = give_back.send(chunk);
+        }
+        reader.join().expect("the loader thread panicked").ok()
+    })?;
+    (found == pointer).then(|| loader.finish_with(run_on_all_cpus).ok())?
+}
+
+fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(jobs.len());
+    let jobs = Mutex::new(jobs);
+    let work = || std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()).for_each(|job| job());
+    std::thread::scope(|scope| {
+        for _ in 1..threads {
+            // The other threads do the work of one that cannot start.
+            let _ = Builder::new().name("loader".into()).spawn_scoped(scope, work);
+        }
+        work();
+    });
 }
 
 /// Applies the committed batches after the snapshot that `state` was loaded from. Calls `report` with the bytes read so far.

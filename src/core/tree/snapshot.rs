@@ -16,9 +16,11 @@
 //! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
 
 mod load;
+mod siblings;
 mod walk;
 
 pub use load::{SnapshotLoadError, SnapshotLoader};
+pub use siblings::LoadJob;
 pub(super) use walk::IdSet;
 pub use walk::SnapshotEncoder;
 

@@ -2,6 +2,7 @@
 //!
 //! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a panic.
 
+use super::siblings::{self, AHEAD, LoadJob, UnlinkedNode};
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
 use crate::tree::heap::HeapHandle;
 use crate::tree::nodes::{NONE, NodeBlock, NodeHeader, NodeLocation, NodeStore, ROOT, SubtreeTotals};
@@ -91,14 +92,6 @@ pub struct SnapshotLoader {
     unindexed: Vec<NodeLocation>,
 }
 
-/// A node that is stored but not yet linked to its parent.
-#[derive(Clone, Copy)]
-struct UnlinkedNode {
-    parent: u32,
-    slot: u32,
-    node: HeapHandle,
-}
-
 /// A parent whose children are being linked.
 struct LinkFrame {
     node: NodeLocation,
@@ -110,14 +103,6 @@ struct LinkFrame {
     count: u32,
     /// Totals over the descendants linked so far.
     below: SubtreeTotals,
-}
-
-/// Returns the first eight bytes of a name as an integer with the same ordering.
-fn head(name: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    let len = name.len().min(8);
-    bytes[..len].copy_from_slice(&name[..len]);
-    u64::from_be_bytes(bytes)
 }
 
 impl SnapshotLoader {
@@ -265,19 +250,27 @@ impl SnapshotLoader {
     }
 
     /// Links and indexes all nodes, and returns the state at the snapshot's zxid.
-    pub fn finish(mut self) -> Result<TreeState, SnapshotLoadError> {
+    pub fn finish(self) -> Result<TreeState, SnapshotLoadError> {
+        self.finish_with(|jobs| jobs.into_iter().for_each(|job| job()))
+    }
+
+    /// Like [`SnapshotLoader::finish`]. `run_all` must run every job, in any order and on any threads.
+    pub fn finish_with(mut self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
         if let Some(bad) = self.error {
             return Err(bad);
         }
-        self.complete().map_err(|what| SnapshotLoadError { offset: self.offset, what })?;
+        self.complete(run_all).map_err(|what| SnapshotLoadError { offset: self.offset, what })?;
         Ok(self.state)
     }
 
-    fn complete(&mut self) -> LoadResult<()> {
+    fn complete(&mut self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
         let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("end record is missing") };
         let Some(root) = self.root else { return Err("root node is missing") };
         if self.unlinked.len() as u64 + 1 != end.nodes || self.state.session_count() as u64 != end.sessions {
             return Err("node or session count does not match the end record");
+        }
+        if !siblings::sort(&self.state, &mut self.unlinked, run_all) {
+            return Err("two nodes have the same path");
         }
         self.link(root)?;
         self.index();
@@ -296,26 +289,10 @@ impl SnapshotLoader {
         Ok(())
     }
 
-    /// Sorts siblings by name and rejects duplicates. The names are scattered in memory, so it prefetches them and compares a contiguous
-    /// copy of the eight bytes after their common prefix first.
-    fn sort(&self, siblings: &mut [UnlinkedNode]) -> LoadResult<()> {
-        let mem = self.state.heap.mem();
-        siblings.iter().for_each(|placed| mem.prefetch(placed.node, NODE_LINES));
-        let name = |placed: &UnlinkedNode| NodeBlock::at(mem, placed.node).name_bytes();
-        let Some(first) = siblings.first().map(name) else { return Ok(()) };
-        let common = |placed: &UnlinkedNode| first.iter().zip(name(placed)).take_while(|(a, b)| a == b).count();
-        let shared = siblings.iter().map(common).min().unwrap_or(0);
-        let mut named: Vec<(u64, UnlinkedNode)> = siblings.iter().map(|placed| (head(&name(placed)[shared..]), *placed)).collect();
-        named.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(one).cmp(name(other))));
-        siblings.iter_mut().zip(&named).for_each(|(place, (_, placed))| *place = *placed);
-        let twice = siblings.windows(2).any(|pair| name(&pair[0]) == name(&pair[1]));
-        if twice { Err("two nodes have the same path") } else { Ok(()) }
-    }
-
-    /// Links all nodes in a depth-first walk from the root. A node that is not reached is in a cycle or has no parent.
+    /// Links the sorted nodes in a depth-first walk from the root. A node that is not reached is in a cycle or has no parent.
     fn link(&mut self, root: HeapHandle) -> LoadResult<()> {
-        let mut placed = std::mem::take(&mut self.unlinked);
-        placed.sort_unstable_by_key(|placed| placed.parent);
+        let placed = std::mem::take(&mut self.unlinked);
+        self.unindexed.reserve_exact(placed.len() + 1);
         // Index the parents separately. Most nodes are leaves, and the short list establishes that faster.
         let mut families: Vec<(u32, Range<usize>)> = Vec::new();
         for siblings in placed.chunk_by(|a, b| a.parent == b.parent) {
@@ -329,7 +306,6 @@ impl SnapshotLoader {
             found.map_or(0..0, |family| families[family].1.clone())
         };
         let (mut path, mut seen) = (String::new(), 1);
-        self.sort(&mut placed[children(ROOT)])?;
         let mut stack = vec![self.enter_node(root, ROOT, path::ROOT, children(ROOT))?];
         while let Some(level) = stack.last_mut() {
             path.truncate(level.path_len);
@@ -347,6 +323,9 @@ impl SnapshotLoader {
                 return Err("two nodes have the same slot");
             }
             let (heap, _) = self.state.parts();
+            if let Some(ahead) = placed.get(at + AHEAD) {
+                heap.mem().prefetch(ahead.node, NODE_LINES + 1);
+            }
             let node = placed[at].node;
             path.push('/');
             let name_start = path.len();
@@ -354,7 +333,6 @@ impl SnapshotLoader {
             level.children.insert(heap, &path.as_bytes()[name_start..], 0);
             level.count += 1;
             let (number, below) = (level.number, children(placed[at].slot));
-            self.sort(&mut placed[below.clone()])?;
             let level = self.enter_node(node, number, &path, below)?;
             stack.push(level);
         }
