@@ -125,7 +125,7 @@ impl WriteCompletion {
     /// `written` is a byte count or an errno. A write to a file is short if the space runs out partway, so that is reported as ENOSPC.
     fn new(op: u64, frame: &LogWriteBuffer, written: Result<usize, i32>) -> WriteCompletion {
         let errno = match written {
-            Ok(all) if all == frame.bytes().len() => 0,
+            Ok(all) if all == frame.byte_count() => 0,
             Ok(_) => libc::ENOSPC,
             Err(errno) => errno,
         };

@@ -117,7 +117,8 @@ impl ShardDriver {
         // take the responses, then apply up to that index.
         let published = channels.commits.published();
         channels.downs.drain(|message| machine.down(message));
-        channels.commits.drain(published, |committed| machine.apply(committed));
+        let apply = if channels.core < channels.server.shards { Shard::apply } else { Shard::follow };
+        channels.commits.drain(published, |committed| apply(machine, committed));
     }
 
     /// Records that this iteration's responses are being sent.

@@ -161,9 +161,33 @@ impl<'a> SubmitRequest<'a> {
     /// Encodes the record as it is sent between servers, without a length prefix.
     pub fn record(&self) -> Vec<u8> {
         let mut record = Vec::new();
-        ToSequencer::Submit(*self).encode(&mut record);
-        record.drain(..4);
+        self.encode_from(4, &mut record);
         record
+    }
+
+    /// Appends the record with its length prefix, leaving out the first `skip` bytes.
+    fn encode_from(&self, skip: usize, out: &mut Vec<u8>) {
+        let ids = self.ids.unwrap_or_default();
+        let (kind, local_bytes) = if self.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
+        let len = SUBMIT_HEADER + local_bytes + ids.len() + self.body.len();
+        out.reserve(4 + len);
+        let mut head = [0; 4 + SUBMIT_HEADER];
+        head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
+        head[4..8].copy_from_slice(&kind.to_le_bytes());
+        head[8..16].copy_from_slice(&self.conn.0.to_le_bytes());
+        head[16..20].copy_from_slice(&self.sequence.to_le_bytes());
+        head[20..24].copy_from_slice(&self.route.to_le_bytes());
+        head[24..28].copy_from_slice(&self.opcode.to_le_bytes());
+        head[28..36].copy_from_slice(&self.session.to_le_bytes());
+        head[36..40].copy_from_slice(&self.ids.map_or(NO_IDENTITIES, |ids| ids.len() as u32).to_le_bytes());
+        head[40..44].copy_from_slice(&(self.body.len() as u32).to_le_bytes());
+        out.extend_from_slice(&head[skip..]);
+        if let Some(LocalSessionInfo { terms, as_of }) = self.local {
+            out.extend_from_slice(&terms.encode());
+            out.extend_from_slice(&as_of.0.to_le_bytes());
+        }
+        out.extend_from_slice(ids);
+        out.extend_from_slice(self.body);
     }
 
     /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
@@ -190,29 +214,7 @@ impl<'a> ToSequencer<'a> {
     /// Appends the record to `out`, preceded by its length (u32, little endian, of what follows).
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            ToSequencer::Submit(s) => {
-                let ids = s.ids.unwrap_or_default();
-                let (kind, local_bytes) = if s.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
-                let len = SUBMIT_HEADER + local_bytes + ids.len() + s.body.len();
-                out.reserve(4 + len);
-                let mut head = [0; 4 + SUBMIT_HEADER];
-                head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
-                head[4..8].copy_from_slice(&kind.to_le_bytes());
-                head[8..16].copy_from_slice(&s.conn.0.to_le_bytes());
-                head[16..20].copy_from_slice(&s.sequence.to_le_bytes());
-                head[20..24].copy_from_slice(&s.route.to_le_bytes());
-                head[24..28].copy_from_slice(&s.opcode.to_le_bytes());
-                head[28..36].copy_from_slice(&s.session.to_le_bytes());
-                head[36..40].copy_from_slice(&s.ids.map_or(NO_IDENTITIES, |ids| ids.len() as u32).to_le_bytes());
-                head[40..44].copy_from_slice(&(s.body.len() as u32).to_le_bytes());
-                out.extend_from_slice(&head);
-                if let Some(LocalSessionInfo { terms, as_of }) = s.local {
-                    out.extend_from_slice(&terms.encode());
-                    out.extend_from_slice(&as_of.0.to_le_bytes());
-                }
-                out.extend_from_slice(ids);
-                out.extend_from_slice(s.body);
-            }
+            ToSequencer::Submit(submit) => submit.encode_from(0, out),
             ToSequencer::Touch { session } => {
                 out.extend_from_slice(&12u32.to_le_bytes());
                 out.extend_from_slice(&TOUCH.to_le_bytes());

@@ -21,58 +21,18 @@ use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_
 use super::snapshot::SnapshotPointer;
 use super::space::{LogConfig, LogSpace, REPEAT_MS};
 use super::superblock::{AckWatermark, EpochPromise, Superblock};
-use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
+
+pub use super::write_buffer::LogWriteBuffer;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// Identifies a write until it completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogWriteId(pub u64);
-
-/// The bytes of one write: whole blocks, aligned in memory and in the file.
-#[derive(Clone)]
-pub enum LogWriteBuffer {
-    Batch(Arc<Batch>),
-    /// Consecutive batches and their concatenated frames.
-    Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
-    /// A segment header or a durability mark.
-    Block(Arc<AlignedBuf>),
-}
-
-impl LogWriteBuffer {
-    fn of(batches: &[Arc<Batch>]) -> LogWriteBuffer {
-        if let [one] = batches {
-            return LogWriteBuffer::Batch(one.clone());
-        }
-        let mut bytes = AlignedBuf::with_capacity(batches.iter().map(|batch| batch.frame().len()).sum());
-        let mut end = 0;
-        for frame in batches.iter().map(|batch| batch.frame()) {
-            bytes[end..end + frame.len()].copy_from_slice(frame);
-            end += frame.len();
-        }
-        LogWriteBuffer::Batches(batches.into(), Arc::new(bytes))
-    }
-
-    /// Returns the batches that this write adds to the log.
-    pub fn batches(&self) -> &[Arc<Batch>] {
-        match self {
-            LogWriteBuffer::Batch(batch) => std::slice::from_ref(batch),
-            LogWriteBuffer::Batches(batches, _) => batches,
-            LogWriteBuffer::Block(_) => &[],
-        }
-    }
-
-    pub fn bytes(&self) -> &[u8] {
-        match self {
-            LogWriteBuffer::Batch(batch) => batch.frame(),
-            LogWriteBuffer::Batches(_, bytes) | LogWriteBuffer::Block(bytes) => bytes,
-        }
-    }
-}
 
 /// A failed disk operation. The process exits with the corresponding exit code.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -286,7 +246,7 @@ impl Journal {
         self.next_op += 1;
         if offset > 0 {
             assert_eq!(offset, self.end);
-            self.end += frame.bytes().len() as u64;
+            self.end += frame.byte_count() as u64;
             let may_extend = offset == FIRST_FRAME || matches!(kind, LogWriteKind::Mark);
             assert!(self.end <= self.space.segment_bytes() || may_extend, "only a segment's first frame and its mark extend the file");
         }

@@ -48,6 +48,7 @@ pub mod space;
 mod staleness;
 pub mod superblock;
 mod verify;
+mod write_buffer;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -67,6 +67,15 @@ impl Shard {
         }
     }
 
+    /// Like [`Shard::apply`], for a shard that never has clients and so needs only the new view.
+    pub fn follow(&mut self, committed: &Arc<CommittedBatch>) {
+        if committed.batch().is_some_and(|batch| batch.replaces_tree()) {
+            return self.apply(committed);
+        }
+        self.applied = committed.view().applied();
+        self.advance_view(committed.view());
+    }
+
     /// Switches to the newer state from another server's snapshot. Closes all connections, because the watch events and responses of the
     /// skipped transactions are lost.
     pub fn replace_state(&mut self, state: Arc<TreeView>) {

@@ -97,7 +97,10 @@ impl CompletionQueue {
     }
 
     pub fn resume_later(&mut self, conn: ConnId) {
-        self.resumable.push(conn);
+        // A connection's responses are usually adjacent.
+        if self.resumable.last() != Some(&conn) {
+            self.resumable.push(conn);
+        }
     }
 
     /// Takes the connections to resume, and the responses to send after that.

@@ -46,6 +46,7 @@ struct UringWrite {
     op: u64,
     /// Keeps the bytes alive for the kernel.
     frame: LogWriteBuffer,
+    _vectors: Vec<libc::iovec>,
 }
 
 /// A ring backed by io_uring. It must be created, used and dropped on one thread.
@@ -156,14 +157,14 @@ impl Uring {
 
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
-        let bytes = frame.bytes();
-        // The frame is kept in `writes` until the completion, and its bytes are a separate allocation that does not move.
-        let entry = opcode::Write::new(Fd(target.file), bytes.as_ptr(), bytes.len() as u32)
+        let vectors: Vec<libc::iovec> = frame.parts().into_iter().map(vectored::vector).collect();
+        // The frame and the vectors are kept in `writes` until the completion, in separate allocations that do not move.
+        let entry = opcode::Writev::new(Fd(target.file), vectors.as_ptr(), vectors.len() as u32)
             .offset(target.offset)
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
             .build()
             .user_data(WRITE << 60 | slot as u64);
-        self.writes[slot] = Some(UringWrite { op, frame });
+        self.writes[slot] = Some(UringWrite { op, frame, _vectors: vectors });
         self.push(&entry);
     }
 
@@ -327,7 +328,7 @@ impl Uring {
     }
 
     fn on_written(&mut self, slot: usize, result: i32) {
-        let UringWrite { op, frame } = self.writes[slot].take().expect("a write in flight");
+        let UringWrite { op, frame, .. } = self.writes[slot].take().expect("a write in flight");
         self.written.push(WriteCompletion::new(op, &frame, usize::try_from(result).map_err(|_| -result)));
     }
 

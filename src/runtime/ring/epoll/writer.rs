@@ -71,7 +71,7 @@ impl LogWriterThread {
 
 fn write(target: WriteTarget, frame: &LogWriteBuffer) -> Result<usize, i32> {
     let flags = if target.dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-    let bytes = [IoSlice::new(frame.bytes())];
+    let bytes: Vec<IoSlice<'_>> = frame.parts().into_iter().map(IoSlice::new).collect();
     retry_on_eintr(|| rustix::io::pwritev2(borrow(target.file), &bytes, target.offset, flags)).map_err(|errno| errno.raw_os_error())
 }
 

@@ -37,7 +37,7 @@ pub(super) struct VectoredOps {
     short: Vec<usize>,
 }
 
-fn vector(bytes: &[u8]) -> libc::iovec {
+pub(super) fn vector(bytes: &[u8]) -> libc::iovec {
     libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
 }
 
