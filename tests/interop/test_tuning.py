@@ -1,0 +1,101 @@
+"""Servers with the apply stage, polling and the batching windows behave like any other."""
+
+import pathlib
+import time
+
+import pytest
+import servers
+import wire
+from kazoo.client import KazooClient
+
+pytestmark = pytest.mark.falconer_only("ZooKeeper has no such settings")
+
+STAGES = {"threads.pipeline": "dedicated", "tuning.apply": "dedicated"}
+BATCHING = {"tuning.commit_window_us": 1000, "tuning.wake_window_us": 300}
+POLLING = {"tuning.poll_us": 200, "tuning.napi_busy_poll_us": 50}
+BASE = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "znode.container.checkIntervalMs": 200}
+# One such value makes a batch large enough for the apply stage.
+VALUE = b"v" * 20_000
+
+
+def connect(hosts):
+    client = KazooClient(hosts, timeout=20)
+    client.start(20)
+    return client
+
+
+def close(client):
+    client.stop()
+    client.close()
+
+
+def dependent_writes(client, parent, count):
+    """Each write is valid only if the one before it, which is usually not applied yet, is taken into account."""
+    results = [client.create_async(parent)]
+    for number in range(count):
+        path = f"{parent}/{number}"
+        results += [client.create_async(path, VALUE), client.set_async(path, b"1", version=0), client.set_async(parent, version=number, value=b"")]
+        if number % 2:
+            results.append(client.delete_async(path, version=1))
+    for result in results:
+        result.get(30)
+
+
+def assert_written(client, parent, count):
+    assert sorted(map(int, client.get_children(parent))) == list(range(0, count, 2))
+    assert client.exists(parent).version == count
+
+
+def run_ns(server, thread):
+    tasks = pathlib.Path(f"/proc/{server.pid}/task").iterdir()
+    return next(int((task / "schedstat").read_text().split()[0]) for task in tasks if (task / "comm").read_text().strip() == thread)
+
+
+@pytest.mark.parametrize("settings", [STAGES, {"tuning.apply": "dedicated"}, BATCHING, POLLING], ids=["stages", "apply", "batching", "polling"])
+def test_dependent_writes_succeed_and_survive_a_kill(make_server, settings):
+    server = make_server(BASE | settings).start()
+    idle_ns = run_ns(server, "tree")
+    client = connect(server.hosts)
+    dependent_writes(client, "/a", 200)
+    assert (run_ns(server, "tree") > idle_ns) == ("tuning.apply" in settings)
+    server.kill()
+    close(client)
+    client = connect(server.start().hosts)
+    assert_written(client, "/a", 200)
+    close(client)
+
+
+def test_containers_are_reaped_while_the_stage_is_busy(make_server):
+    server = make_server(BASE | STAGES).start()
+    raw, client = wire.open_session(server.port), connect(server.hosts)
+    raw.ok(wire.CREATE_CONTAINER, wire.create_record("/container", flags=wire.CONTAINER))
+    client.create("/load")
+    client.create("/container/child", VALUE)
+    client.delete("/container/child")
+    deadline = time.monotonic() + 20
+    while client.exists("/container"):
+        client.set("/load", VALUE)
+        assert time.monotonic() < deadline
+    close(client)
+
+
+def test_an_ensemble_with_stages_and_windows_survives_its_leader():
+    ensemble = servers.Ensemble(3, BASE | STAGES | BATCHING | {"initLimit": 10, "syncLimit": 5})
+    try:
+        leader = ensemble.start().leader()
+        client = connect(next(server for server in ensemble.servers if server is not leader).hosts)
+        dependent_writes(client, "/a", 100)
+        leader.kill()
+        ensemble.leader()
+        dependent_writes(client, "/b", 100)
+        close(client)
+        leader.spawn()
+        ensemble.wait_until_serving(leader)
+        for server in ensemble.servers:
+            client = connect(server.hosts)
+            client.sync("/")
+            assert_written(client, "/a", 100)
+            assert_written(client, "/b", 100)
+            close(client)
+    finally:
+        ensemble.remove()
