@@ -70,7 +70,7 @@ def test_every_page_by_clicks(browser, make_server):
         see(browser, "Healthy.")
         shoot(browser, f"overview-{size}")
         click(browser, "Tree")
-        see(browser, "app")
+        see(browser, "app", ".browser .children")
         browser.find_element(By.LINK_TEXT, "app").click()
         see(browser, "config")
         browser.find_element(By.LINK_TEXT, "config").click()
