@@ -97,9 +97,9 @@ impl Tuning {
         }
         let mut pairs = Vec::new();
         for round in (1..=rounds).filter(|_| !candidate.is_empty()) {
-            let sides = if round % 2 == 0 { [&default, &candidate] } else { [&candidate, &default] };
+            let sides = if round.is_multiple_of(2) { [&default, &candidate] } else { [&candidate, &default] };
             let (first, second) = (measure(sides[0], round)?, measure(sides[1], round)?);
-            pairs.push(if round % 2 == 0 { (first, second) } else { (second, first) });
+            pairs.push(if round.is_multiple_of(2) { (first, second) } else { (second, first) });
         }
         Ok(Tuning { trials, candidate, rounds: pairs })
     }
