@@ -6,9 +6,10 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -31,25 +32,24 @@ def with_old_release(test):
 
 def flip(server, in_name=False):
     """Changes one byte of the node at PATH. Only the tree stores a name between its length and its data."""
-    block = bytes([len(NAME)]) + NAME.encode() + VALUE
     wire.eventually(lambda: read(server) == VALUE)
+    block = bytes([len(NAME)]) + NAME.encode() + VALUE
+    assert flip_copies(server, block, 1 if in_name else len(block) - 1), "the node is not in the server's memory"
+
+
+def flip_copies(server, text, index):
+    """Changes byte `index` of each copy of `text` in the server's memory, and returns their number."""
     maps = re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 ", Path(f"/proc/{server.pid}/maps").read_text(), re.MULTILINE)
-    regions = sorted((int(stop, 16) - int(start, 16), int(start, 16)) for start, stop in maps)
-    memory = os.open(f"/proc/{server.pid}/mem", os.O_RDWR)
+    memory, count = os.open(f"/proc/{server.pid}/mem", os.O_RDWR), 0
     try:
-        for size, start in regions:
-            try:
-                contents = os.pread(memory, min(size, 64 << 20), start)
-            except OSError:
-                continue
-            offsets = [match.start() + 1 if in_name else match.end() - 1 for match in re.finditer(re.escape(block), contents)]
-            for offset in offsets:
-                os.pwrite(memory, bytes([contents[offset] ^ 1]), start + offset)
-            if offsets:
-                return
+        for start, stop in ((int(start, 16), int(stop, 16)) for start, stop in maps):
+            # Larger mappings are mostly unused, and a mapping may have gone.
+            with suppress(OSError):
+                for match in re.finditer(re.escape(text), os.pread(memory, min(stop - start, 128 << 20), start)):
+                    count += os.pwrite(memory, bytes([text[index] ^ 1]), start + match.start() + index)
     finally:
         os.close(memory)
-    raise AssertionError("the node is not in the server's memory")
+    return count
 
 
 @contextmanager
@@ -84,10 +84,10 @@ def wait_for_repair(server):
     return record
 
 
-def scrub_every(server, interval_ms):
-    profile = server.home / "scrub.toml"
-    profile.write_text(f"[data]\nscrub_interval_ms = {interval_ms}\n")
-    server.flags += ["--profile", str(profile)]
+def scrub_every(server, interval_ms, profile=""):
+    path = server.home / "scrub.toml"
+    path.write_text(f"[data]\nscrub_interval_ms = {interval_ms}\n{profile}")
+    server.flags += ["--profile", str(path)]
     return server
 
 
@@ -123,10 +123,13 @@ def snapshots_written(server):
 def make_ensemble():
     made = []
 
-    def make(count, interval_ms, old=0, settings=servers.QUICK):
+    def make(count, interval_ms, old=0, settings=servers.QUICK, profile=""):
         made.append(servers.Ensemble(count, settings))
         for index, server in enumerate(made[-1].servers):
-            run_old_release(server) if index < old else scrub_every(server, interval_ms)
+            if index < old:
+                run_old_release(server)
+            else:
+                scrub_every(server, interval_ms, profile)
         create_victim(made[-1].start())
         return made[-1]
 
@@ -192,16 +195,28 @@ def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensembl
     assert "quarantined" not in subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
 
 
-def test_a_leader_that_is_outvoted_resynchronises_without_a_scrub(make_ensemble):
-    ensemble = make_ensemble(3, RARELY_MS)
-    leader = ensemble.leader()
-    flip(leader)
-    with connected(followers(ensemble)[0]) as client:
-        # This subtracts the hash of the corrupt data from the leader's digest.
-        client.set(PATH, b"new")
+def test_a_leader_whose_wrong_data_matches_its_digest_is_outvoted(make_ensemble):
+    # The followers are suspended for less than an election timeout.
+    ensemble = make_ensemble(3, RARELY_MS, profile="[replication]\nelection_timeout_ms = 5000\n")
+    leader, others, value = ensemble.leader(), followers(ensemble), b"a value that changes before it is applied"
+    with connected(leader) as client:
+        for server in others:
+            server.child.send_signal(signal.SIGSTOP)
+        written = client.set_async(PATH, value)
+        wire.eventually(lambda: value in first_log_bytes(leader))
+        assert flip_copies(leader, value, 0)
+        for server in others:
+            server.child.send_signal(signal.SIGCONT)
+        with suppress(KazooException):
+            written.get(30)
     record = wait_for_repair(leader)
     assert record["quarantined"] and "differs from that of a quorum" in record["cause"]
-    assert read(leader) == b"new"
+    assert read(leader) == value
+
+
+def first_log_bytes(server):
+    with (server.data_dir / "log.0000").open("rb") as log:
+        return log.read(1 << 20)
 
 
 def test_a_follower_that_alone_skips_a_multi_resynchronises(make_ensemble):
