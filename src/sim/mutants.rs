@@ -170,4 +170,9 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("ExpiryWaitsForCatchUp", 233),
     ("AnswersUncommitted", 1148),
     ("TrustsAnotherConnection", 1992),
+    ("ScrubsNothing", 38),
+    ("SnapshotsUnverified", 38),
+    ("MinorityKeepsServing", 3),
+    ("ComparesDifferentZxids", 3),
+    ("CorruptServerAlwaysQuarantines", 38),
 ];

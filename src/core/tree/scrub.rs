@@ -48,7 +48,7 @@ impl TreeView {
         while let Some(at) = next {
             next = scrub.part(self, at)?;
         }
-        if mutant!(ScrubsNothing) { Ok(()) } else { scrub.finish(self) }
+        scrub.finish(self)
     }
 }
 
@@ -69,6 +69,7 @@ impl TreeScrub {
         let add = |(count, sum): (usize, u128), (id, session)| (count + 1, sum.wrapping_add(digest::session_item(id, &session)));
         let (sessions, digest) = view.sessions().fold((0, self.digest), add);
         match () {
+            () if mutant!(ScrubsNothing) => Ok(()),
             () if (self.nodes, sessions) != (view.node_count(), view.session_count()) => Err(TreeDamage::Count),
             () if view.digest().is_some_and(|expected| expected != digest) => Err(TreeDamage::Digest),
             () if self.names != 0 => Err(TreeDamage::ChildList),
