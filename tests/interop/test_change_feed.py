@@ -330,7 +330,7 @@ def ensemble_under_load(settings):
         stop.set()
         writer.join()
         client = connect(ensemble.leader().port)
-        return last_zxid(client), [f"/load/{name}" for name in sorted(client.children("/load"))]
+        return last_zxid(client), [f"/load/{name}" for name in sorted(client.children("/load")[0])]
 
     writer = threading.Thread(target=write)
     try:
