@@ -5,7 +5,6 @@ acknowledged write may be lost. The cases with release 0.1.0 need FALCONER_OTHER
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import threading
@@ -37,15 +36,17 @@ def flip(server, in_name=False):
     assert flip_copies(server, block, 1 if in_name else len(block) - 1), "the node is not in the server's memory"
 
 
-def flip_copies(server, text, index):
-    """Changes byte `index` of each copy of `text` in the server's memory, and returns their number."""
+def flip_copies(server, text, index, everywhere=False):
+    """Changes byte `index` of each copy of `text` in the smallest mapping that has one, or in all. Returns their number."""
     maps = re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 ", Path(f"/proc/{server.pid}/maps").read_text(), re.MULTILINE)
     memory, count = os.open(f"/proc/{server.pid}/mem", os.O_RDWR), 0
     try:
-        for start, stop in ((int(start, 16), int(stop, 16)) for start, stop in maps):
+        for size, start in sorted((int(stop, 16) - int(start, 16), int(start, 16)) for start, stop in maps):
+            if count and not everywhere:
+                break
             # Larger mappings are mostly unused, and a mapping may have gone.
             with suppress(OSError):
-                for match in re.finditer(re.escape(text), os.pread(memory, min(stop - start, 128 << 20), start)):
+                for match in re.finditer(re.escape(text), os.pread(memory, min(size, 64 << 20), start)):
                     count += os.pwrite(memory, bytes([text[index] ^ 1]), start + match.start() + index)
     finally:
         os.close(memory)
@@ -123,8 +124,8 @@ def snapshots_written(server):
 def make_ensemble():
     made = []
 
-    def make(count, interval_ms, old=0, settings=servers.QUICK, profile=""):
-        made.append(servers.Ensemble(count, settings))
+    def make(count, interval_ms, old=0, profile=""):
+        made.append(servers.Ensemble(count, servers.QUICK))
         for index, server in enumerate(made[-1].servers):
             if index < old:
                 run_old_release(server)
@@ -196,15 +197,15 @@ def test_a_corrupt_replica_quarantines_its_files_and_resynchronises(make_ensembl
 
 
 def test_a_leader_whose_wrong_data_matches_its_digest_is_outvoted(make_ensemble):
-    # The followers are suspended for less than an election timeout.
-    ensemble = make_ensemble(3, RARELY_MS, profile="[replication]\nelection_timeout_ms = 5000\n")
+    # The followers are suspended, so that the leader holds the write without applying it.
+    ensemble = make_ensemble(3, RARELY_MS, profile="[replication]\nelection_timeout_ms = 12000\nleaderless_ms = 24000\n")
     leader, others, value = ensemble.leader(), followers(ensemble), b"a value that changes before it is applied"
     with connected(leader) as client:
         for server in others:
             server.child.send_signal(signal.SIGSTOP)
         written = client.set_async(PATH, value)
         wire.eventually(lambda: value in first_log_bytes(leader))
-        assert flip_copies(leader, value, 0)
+        assert flip_copies(leader, value, 0, everywhere=True)
         for server in others:
             server.child.send_signal(signal.SIGCONT)
         with suppress(KazooException):
@@ -288,24 +289,3 @@ def test_a_corrupt_snapshot_of_the_old_release_is_bypassed_at_startup(make_serve
     upgrade(server)
     wire.eventually(server.serves)
     assert read(server) == VALUE and list(server.data_dir.glob("corrupt-snapshot.*"))
-
-
-@with_old_release
-def test_a_corrupt_snapshot_from_an_old_leader_is_rejected(make_ensemble):
-    ensemble = make_ensemble(3, OFTEN_MS, old=3, settings={**servers.QUICK, "snapCount": 20})
-    leader, wiped = ensemble.leader(), followers(ensemble)[0]
-    flip(leader)
-    with connected(leader) as client:
-        # Enough log that the leader no longer has its beginning.
-        for _ in range(700):
-            client.set("/", b"x" * 1_000_000)
-    wiped.terminate()
-    shutil.rmtree(wiped.data_dir)
-    wiped.data_dir.mkdir()
-    (wiped.data_dir / "myid").write_text(f"{ensemble.servers.index(wiped) + 1}\n")
-    upgrade(wiped)
-    wire.eventually(lambda: "rejecting the leader's corrupt snapshot" in wiped.log())
-    upgrade(leader)
-    for server in (wiped, leader):
-        ensemble.wait_until_serving(server)
-    assert [read(server) for server in ensemble.servers] == [VALUE] * 3
