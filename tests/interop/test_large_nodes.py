@@ -11,6 +11,7 @@ import wire
 from kazoo.client import KazooState
 from kazoo.exceptions import BadArgumentsError, ConnectionLoss
 from sessions import end, kazoo_client
+from test_slowness import long
 
 MIB = 1 << 20
 SETTINGS = {**servers.QUICK, "tickTime": 2000, "jute.maxbuffer": 65 * MIB}
@@ -26,6 +27,7 @@ def pattern(size):
     return (os.urandom(4099) * (size // 4099 + 1))[:size]
 
 
+@long
 def test_a_node_of_64_mib_is_written_and_survives_a_crash(make_server):
     server, data = make_server(SETTINGS).start(), pattern(64 * MIB)
     client = patient_session(server)
@@ -45,9 +47,7 @@ def test_a_multi_may_be_as_large_as_the_limit(make_server):
     end(client)
 
 
-@pytest.mark.skipif(os.environ.get("SLOWNESS") != "all", reason="set SLOWNESS=all")
-@pytest.mark.may_skip("belongs to .ci/long")
-@pytest.mark.time_limit(180)
+@long
 def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
     ensemble, data = servers.Ensemble(3, SETTINGS, apache=servers.ORACLE), pattern(64 * MIB)
     try:
