@@ -84,6 +84,9 @@ def test_every_page_by_clicks(browser, make_server):
         see(browser, f"Ephemeral, owned by session 0x{client.client_id[0]:x}")
         click(browser, "Sessions")
         see(browser, "1 session")
+        # The page covers only the last minute.
+        for _ in range(20):
+            client.set("/app/config", b'{"mode": "a"}')
         click(browser, "Top")
         see(browser, "/app/config")
         press(browser, "CPU")
