@@ -9,6 +9,7 @@ import signal
 import subprocess
 import threading
 from contextlib import contextmanager, suppress
+from mmap import PAGESIZE
 from pathlib import Path
 
 import pytest
@@ -36,21 +37,27 @@ def flip(server, in_name=False):
     assert flip_copies(server, block, 1 if in_name else len(block) - 1), "the node is not in the server's memory"
 
 
-def flip_copies(server, text, index, everywhere=False):
-    """Changes byte `index` of each copy of `text` in the smallest mapping that has one, or in all. Returns their number."""
-    maps = re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 ", Path(f"/proc/{server.pid}/maps").read_text(), re.MULTILINE)
-    memory, count = os.open(f"/proc/{server.pid}/mem", os.O_RDWR), 0
-    try:
-        for size, start in sorted((int(stop, 16) - int(start, 16), int(start, 16)) for start, stop in maps):
-            if count and not everywhere:
-                break
-            # Larger mappings are mostly unused, and a mapping may have gone.
+def flip_copies(server, text, index):
+    """Changes byte `index` of each copy of `text` in the server's memory, and returns their number."""
+    count = 0
+    with open(f"/proc/{server.pid}/mem", "r+b", buffering=0) as memory:
+        for start, size in resident_ranges(server):
+            # The server may have unmapped the range since.
             with suppress(OSError):
-                for match in re.finditer(re.escape(text), os.pread(memory, min(size, 64 << 20), start)):
-                    count += os.pwrite(memory, bytes([text[index] ^ 1]), start + match.start() + index)
-    finally:
-        os.close(memory)
+                for match in re.finditer(re.escape(text), os.pread(memory.fileno(), size, start)):
+                    count += os.pwrite(memory.fileno(), bytes([text[index] ^ 1]), start + match.start() + index)
     return count
+
+
+def resident_ranges(server):
+    """Yields the start and size of each run of anonymous pages in use. The allocator reserves far more than it uses."""
+    maps = re.findall(r"^(\w+)-(\w+) rw-p 0+ 00:00 0 ", Path(f"/proc/{server.pid}/maps").read_text(), re.MULTILINE)
+    with open(f"/proc/{server.pid}/pagemap", "rb", buffering=0) as pagemap:
+        for first, last in ((int(start, 16) // PAGESIZE, int(stop, 16) // PAGESIZE) for start, stop in maps):
+            # Each page has eight bytes. The top two bits mean present and swapped.
+            flags = os.pread(pagemap.fileno(), (last - first) * 8, first * 8)[7::8]
+            for run in re.finditer(rb"[\x40-\xff]+", flags):
+                yield (first + run.start()) * PAGESIZE, len(run[0]) * PAGESIZE
 
 
 @contextmanager
@@ -203,9 +210,10 @@ def test_a_leader_whose_wrong_data_matches_its_digest_is_outvoted(make_ensemble)
     with connected(leader) as client:
         for server in others:
             server.child.send_signal(signal.SIGSTOP)
+            os.waitpid(server.pid, os.WUNTRACED)
         written = client.set_async(PATH, value)
         wire.eventually(lambda: value in first_log_bytes(leader))
-        assert flip_copies(leader, value, 0, everywhere=True)
+        assert flip_copies(leader, value, 0)
         for server in others:
             server.child.send_signal(signal.SIGCONT)
         with suppress(KazooException):
