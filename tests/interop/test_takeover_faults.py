@@ -276,21 +276,6 @@ def test_a_rollback_says_whether_the_old_ensemble_is_down():
         assert code == 1 and "RESTART: server" in errors and "THE OLD ENSEMBLE IS DOWN" in errors, out + errors
 
 
-@slow
-@pytest.mark.time_limit(240)
-def test_a_leader_that_hangs_after_the_barrier_is_reported_but_not_waited_for():
-    with ensembles(voters=2) as takeover:
-        takeover.start()
-        leader = takeover.old.leader()
-        is_leader = f"[ $ID = {takeover.old.servers.index(leader) + 1} ]"
-        # A frozen process looks like one whose memory is being freed, but never closes its ports.
-        stop = f"if {is_leader}; then kill -STOP {leader.pid}; else {takeover.kill_command()}; fi"
-        wire.open_session(leader.port).create("/acknowledged")
-        code, out, errors = takeover.command("switch", "--stop", stop)
-        assert code == 1 and "the new servers are serving, but" in errors and "still accepts connections" in errors, out + errors
-        assert wire.open_session(takeover.new.leader().port).exists("/acknowledged")
-
-
 def pause_with(nodes):
     """Switches a tree of this size under load. Returns the pause that the switch reports and the longest wait of a client, in ms."""
     with ensembles(old={**OLD, "tickTime": 2000}, new={**NEW, "tickTime": 2000}) as takeover:

@@ -6,7 +6,7 @@ use falconer_runtime::send_signal;
 use falconer_wire::members::Member;
 use signal_hook::consts::SIGKILL;
 use std::fs::File;
-use std::io::{self, ErrorKind, IsTerminal, Read, Seek, Write};
+use std::io::{self, ErrorKind, IsTerminal, Read, Seek};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
@@ -65,15 +65,6 @@ impl PortWatcher<'_> {
             Err(state) => connect(host, *election_port).err().map_or(ProbedState::Running, |other| other.max(state)),
         }
     }
-}
-
-/// Whether the server's client port accepts a connection but does not respond within `timeout` and two round trips. A killed process looks
-/// like this until the kernel has freed its memory, which precedes closing its sockets and takes longer the larger its tree is.
-pub fn is_unresponsive(server: &Member, timeout: Duration) -> bool {
-    let started = Instant::now();
-    let Some(Ok(mut stream)) = server.client_port.map(|port| connect(&server.host, port)) else { return false };
-    let sent = stream.set_read_timeout(Some(timeout + 2 * started.elapsed())).and_then(|()| stream.write_all(b"ruok"));
-    sent.is_ok() && stream.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 fn connect(host: &str, port: u16) -> Result<TcpStream, ProbedState> {
@@ -155,21 +146,6 @@ impl OperatorCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
-
-    #[test]
-    fn only_an_open_port_without_a_response_is_unresponsive() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Member { client_port: Some(listener.local_addr().unwrap().port()), ..Member::new(1, "127.0.0.1".into(), 2888) };
-        thread::scope(|scope| {
-            scope.spawn(|| listener.accept().unwrap().0.write_all(b"imok").unwrap());
-            assert!(!is_unresponsive(&server, Duration::from_secs(30)));
-        });
-        assert!(is_unresponsive(&server, POLL_INTERVAL));
-        assert!(!is_unresponsive(&Member { client_port: None, ..server.clone() }, POLL_INTERVAL));
-        drop(listener);
-        assert!(!is_unresponsive(&server, POLL_INTERVAL));
-    }
 
     #[test]
     fn a_command_has_a_timeout_and_its_output_is_captured() {

@@ -4,7 +4,7 @@
 
 use super::new::{NewEnsemble, NewEnsembleArgs, Responses, is_served, status_command};
 use super::plan::{SwitchPlan, plan};
-use super::process::{OperatorCommand, POLL_INTERVAL, PortWatcher, ProbedState, is_unresponsive, probe_all};
+use super::process::{OperatorCommand, POLL_INTERVAL, PortWatcher, ProbedState, probe_all};
 use super::report::SwitchReport;
 use super::{CONTROL_TIMEOUT, ControlRequest, TakeoverFailure, cannot_roll_back_message, failed, server_name};
 use crate::Exit;
@@ -17,8 +17,6 @@ use std::time::{Duration, Instant};
 
 /// Time allowed for an old server's ports to close after the stop command has finished.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time within which an old server that is still running usually responds. A slower one is noticed only after the new servers have opened.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(20);
 /// Time allowed for the new servers to write their snapshots, while the old ensemble still serves. A million nodes take a few seconds.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time allowed for a step that is a few small durable writes.
@@ -58,17 +56,8 @@ impl SwitchArgs {
         let mut bytes = [0; 8];
         getrandom::fill(&mut bytes).map_err(failed)?;
         let id = i64::from_le_bytes(bytes) & i64::MAX;
-        let mut attempt = SwitchAttempt {
-            args: self,
-            plan: &plan,
-            new: &new,
-            id,
-            report: SwitchReport::begin(),
-            stopping: Vec::new(),
-            exiting: Vec::new(),
-            is_past_barrier: false,
-            chain: 0,
-        };
+        let mut attempt =
+            SwitchAttempt { args: self, plan: &plan, new: &new, id, report: SwitchReport::begin(), stopping: Vec::new(), chain: 0 };
         let done = attempt.run();
         attempt.report.end();
         done
@@ -87,10 +76,6 @@ struct SwitchAttempt<'a> {
     report: SwitchReport,
     /// Stop commands that may still be running, although their servers' ports have closed.
     stopping: Vec<(&'a Member, OperatorCommand)>,
-    /// Servers that no longer respond after their stop command has succeeded, although their ports may still be open.
-    exiting: Vec<&'a Member>,
-    /// The old servers that are still running are too few to commit.
-    is_past_barrier: bool,
     /// Chain hash of the history that a majority has written.
     chain: u128,
 }
@@ -106,7 +91,7 @@ impl<'a> SwitchAttempt<'a> {
             let done = match step {
                 CutoverStep::Stop(server) => self.stop(self.member(server)),
                 CutoverStep::Prove => self.prove().map(|()| paused_at = Instant::now()),
-                CutoverStep::Barrier => self.barrier().map(|()| self.is_past_barrier = true),
+                CutoverStep::Barrier => self.barrier(),
                 CutoverStep::Write => self.write(),
                 CutoverStep::Seal => self.seal(),
                 CutoverStep::Open => return self.open(paused_at),
@@ -146,8 +131,6 @@ impl<'a> SwitchAttempt<'a> {
 
     /// Returns as soon as the server's ports have closed, even if the command is still running. A leader without a quorum steps down
     /// within one tick, and `zkServer.sh stop` sleeps for a second.
-    ///
-    /// After the barrier no write depends on the server, so it is enough that the command has succeeded and the server no longer responds.
     fn stop(&mut self, server: &'a Member) -> Result<(), String> {
         if self.stopping.iter_mut().any(|(_, command)| command.poll().is_some_and(Result::is_err)) {
             self.wait_for_stop_commands()?;
@@ -161,10 +144,6 @@ impl<'a> SwitchAttempt<'a> {
         let mut succeeded_at = None;
         loop {
             match self.stopping.last_mut().and_then(|(_, command)| command.poll()) {
-                Some(Ok(())) if succeeded_at.is_none() && self.is_past_barrier && is_unresponsive(server, RESPONSE_TIMEOUT) => {
-                    self.exiting.push(server);
-                    break;
-                }
                 Some(Ok(())) => succeeded_at = succeeded_at.or(Some(Instant::now())),
                 Some(Err(_)) => return self.wait_for_stop_commands(),
                 None => {}
@@ -173,27 +152,12 @@ impl<'a> SwitchAttempt<'a> {
                 // If the machine does not respond, trust the stop command's success.
                 (ProbedState::Gone, _) | (ProbedState::Silent, Some(_)) => break,
                 (_, Some(at)) if at.elapsed() > STOP_TIMEOUT => {
-                    return Err(still_running(server));
+                    return Err(format!("{name} still accepts connections after the stop command finished"));
                 }
                 _ => thread::sleep(POLL_INTERVAL),
             }
         }
         self.report.say(&format!("{name} has stopped"));
-        Ok(())
-    }
-
-    /// Waits until the ports of the exiting servers have closed.
-    fn wait_for_exits(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        for server in std::mem::take(&mut self.exiting) {
-            let mut ports = PortWatcher::new(server);
-            while ports.poll() == ProbedState::Running {
-                if Instant::now() > deadline {
-                    return Err(still_running(server));
-                }
-                thread::sleep(POLL_INTERVAL);
-            }
-        }
         Ok(())
     }
 
@@ -217,7 +181,7 @@ impl<'a> SwitchAttempt<'a> {
     fn roll_back(&mut self, why: &str, stopped: &[u16]) -> TakeoverFailure {
         self.report.say(why);
         let outcome = self.new.end(self.id);
-        for error in [self.wait_for_stop_commands(), self.wait_for_exits()].into_iter().filter_map(Result::err) {
+        if let Err(error) = self.wait_for_stop_commands() {
             self.report.say(&error);
         }
         if outcome != ServingEnsemble::Old {
@@ -285,8 +249,7 @@ impl<'a> SwitchAttempt<'a> {
     fn write(&mut self) -> Result<(), String> {
         self.wait_for_stop_commands()?;
         // If an old server is running again, the old leader may have committed transactions after the barrier.
-        let mut probed = probe_all(self.plan.old.servers()).into_iter();
-        if let Some((server, _)) = probed.find(|(server, state)| *state == ProbedState::Running && !self.exiting.contains(server)) {
+        if let Some((server, _)) = probe_all(self.plan.old.servers()).into_iter().find(|(_, state)| *state == ProbedState::Running) {
             return Err(format!("{} is running again: disable whatever restarts it", server_name(server)));
         }
         let success = "a majority of the new servers wrote the data to disk";
@@ -301,7 +264,7 @@ impl<'a> SwitchAttempt<'a> {
         self.on_majority(ControlRequest::Seal { attempt: self.id, chain: self.chain }, WRITE_TIMEOUT, success, failure).map(drop)
     }
 
-    fn open(&mut self, paused_at: Instant) -> Result<Exit, TakeoverFailure> {
+    fn open(&self, paused_at: Instant) -> Result<Exit, TakeoverFailure> {
         let mut responses = self.new.send_step(ControlRequest::Open { attempt: self.id, chain: self.chain }, ELECTION_TIMEOUT);
         let (servers, addresses) = (self.new.members.servers(), &self.plan.addresses);
         // A server serves only with a quorum. One that has started by itself does not respond to the request.
@@ -319,14 +282,8 @@ impl<'a> SwitchAttempt<'a> {
         for server in servers.iter().filter(|server| responses.success(server).is_none()) {
             tell_line!("new {} has not confirmed that it is serving: check {}", server_name(server), status_command(addresses));
         }
-        self.wait_for_exits()
-            .map_err(|why| failed(format!("the new servers are serving, but {why}. Stop it. DO NOT START THE OLD SERVERS")))?;
         Ok(Exit::Clean)
     }
-}
-
-fn still_running(server: &Member) -> String {
-    format!("{} still accepts connections after the stop command finished", server_name(server))
 }
 
 /// Waits for the outcome of an election, and returns whether `holds` became true.
