@@ -10,7 +10,8 @@ from kazoo.client import KazooClient
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no such settings")
 
-STAGES = {"threads.pipeline": "dedicated", "tuning.apply": "dedicated"}
+APPLY = {"tuning.apply": "dedicated"}
+STAGES = APPLY | {"threads.pipeline": "dedicated"}
 BATCHING = {"tuning.commit_window_us": 1000, "tuning.wake_window_us": 300}
 POLLING = {"tuning.poll_us": 200, "tuning.napi_busy_poll_us": 50}
 BASE = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "znode.container.checkIntervalMs": 200}
@@ -34,7 +35,8 @@ def dependent_writes(client, parent, count):
     results = [client.create_async(parent)]
     for number in range(count):
         path = f"{parent}/{number}"
-        results += [client.create_async(path, VALUE), client.set_async(path, b"1", version=0), client.set_async(parent, version=number, value=b"")]
+        results += [client.create_async(path, VALUE), client.set_async(path, b"1", version=0)]
+        results.append(client.set_async(parent, b"", version=number))
         if number % 2:
             results.append(client.delete_async(path, version=1))
     for result in results:
@@ -51,7 +53,7 @@ def run_ns(server, thread):
     return next(int((task / "schedstat").read_text().split()[0]) for task in tasks if (task / "comm").read_text().strip() == thread)
 
 
-@pytest.mark.parametrize("settings", [STAGES, {"tuning.apply": "dedicated"}, BATCHING, POLLING], ids=["stages", "apply", "batching", "polling"])
+@pytest.mark.parametrize("settings", [STAGES, APPLY, BATCHING, POLLING], ids=["stages", "apply", "batching", "polling"])
 def test_dependent_writes_succeed_and_survive_a_kill(make_server, settings):
     server = make_server(BASE | settings).start()
     idle_ns = run_ns(server, "tree")
