@@ -261,12 +261,19 @@ def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(me
             pass
         small.kill()
         # More than the log that the leader retains.
-        for number in range(840):
+        for number in range(1200):
             client.set(f"/n{number % 60}", VALUE)
-    ensemble.wait_until_serving(small.spawn())
+        last = client.last_zxid
+    small.spawn()
+
+    def has_caught_up():
+        with contextlib.suppress(OSError):
+            return any(line.startswith("Zxid: ") and int(line[6:], 16) >= last for line in servers.four_letters(small.port, b"srvr").splitlines())
+
+    wire.eventually(has_caught_up, within_s=120, every_s=0.2)
     assert "does not fit in memory" in small.log(), small.log()
     with session(small) as client:
-        assert client.exists("/n59").version == 14
+        assert client.exists("/n59").version == 20
 
 
 @needs_root
