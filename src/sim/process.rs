@@ -539,7 +539,7 @@ fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
 fn tune(pipeline: &mut Pipeline, settings: &ProcessSettings) {
     let mut dice = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
     if dice.chance(33) {
-        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + dice.below(400) as usize, backlog_bytes_max: 4 << 10 });
+        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + dice.below(400), backlog_bytes_max: 4 << 10 });
     }
     if dice.chance(20) {
         pipeline.set_commit_window(1000);

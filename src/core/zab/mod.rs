@@ -114,6 +114,7 @@ pub enum RoleChange {
     Lost,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a server has only one")]
 enum ZabRole {
     Looking(LookingState),
     Candidate(CandidateState),
