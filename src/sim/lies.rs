@@ -139,7 +139,7 @@ impl FaultyPeer<'_, '_> {
         let acl = self.one_in(3).then(|| vec![AclRef { perms: u32::MAX, scheme: "", id: "" }; self.below(3)]);
         match self.below(10) {
             0..=4 => {
-                let (owner, parent_creates) = (if self.one_in(2) { self.session() } else { 0 }, self.one_of(&[1, 1, 2, 3, 0]));
+                let (owner, parent_creates) = (if self.one_in(4) { self.session() } else { 0 }, self.one_of(&[1, 1, 1, 1, 1, 2, 3, 0]));
                 Change::Create { path, path_hash, data, acl, owner, parent_creates, with_stat: self.one_in(2) }
             }
             5 => Change::Delete { path, path_hash },
