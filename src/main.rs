@@ -55,7 +55,6 @@ fn serve(arguments: &Serve) -> ExitCode {
         return Exit::Usage.into();
     }
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "starting");
     let running = loaded.config.clone();
     let reload = || match arguments.load() {
         Ok(loaded) => {
@@ -71,7 +70,8 @@ fn serve(arguments: &Serve) -> ExitCode {
         }
     };
     let import = arguments.import_command(&loaded.config);
-    match falconer::runtime::serve(loaded.config, arguments.settings.new, reload) {
+    let log_profile = || tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "started");
+    match falconer_runtime::serve_and_notify(loaded.config, arguments.settings.new, &reload, &log_profile) {
         Ok(()) => Exit::Clean.into(),
         Err(error) => {
             let how = if matches!(error, StartError::ZooKeeper { .. }) { format!(": {import}") } else { String::new() };

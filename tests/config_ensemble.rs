@@ -142,7 +142,7 @@ fn a_dynamic_file_has_the_servers() {
 fn mistakes_in_a_zoo_cfg() {
     let cases = [
         ("server.1=localhost:1:2\nserver.9=localhost:2:2\n", "zoo.cfg:2: myid sets the server ID to 5, but the listed servers are 1, 9"),
-        ("server.5=localhost:1:2\nserver.65535=localhost:2:2\n", "ID 0 to 65534"),
+        ("server.5=localhost:1:2\nserver.65535=localhost:2:2\n", "zoo.cfg:3: server.65535: bad value"),
         ("server.5=localhost:1:2\nserver.05=localhost:2:2\n", "zoo.cfg:3: server 5 is listed twice, first at zoo.cfg:2"),
         ("server.5=localhost:1:2\nserver.6=LOCALHOST:1:3\n", "zoo.cfg:3: server 6 has the same address, LOCALHOST:1, as server 5"),
         (

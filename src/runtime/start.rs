@@ -66,8 +66,19 @@ const DESCRIPTORS_RESERVED: u64 = 1 << 18;
 ///
 /// `reload` rereads the configuration on SIGHUP and reports its own errors. `is_new` is the operator's request to bootstrap a new ensemble.
 pub fn serve(config: Config, is_new: bool, reload: impl Fn() -> Option<Config>) -> Result<(), StartError> {
+    serve_and_notify(config, is_new, &reload, &|| ())
+}
+
+/// Like [`serve`]. `on_serving` runs once clients are served.
+#[doc(hidden)]
+pub fn serve_and_notify(
+    config: Config,
+    is_new: bool,
+    reload: &dyn Fn() -> Option<Config>,
+    on_serving: &dyn Fn(),
+) -> Result<(), StartError> {
     prepare_process();
-    run(config, is_new, None, &reload, &|| ())
+    run(config, is_new, None, reload, on_serving)
 }
 
 /// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first. `on_serving` runs once clients are served.
