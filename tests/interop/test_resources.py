@@ -268,7 +268,8 @@ def test_a_follower_that_cannot_hold_two_trees_restarts_to_install_a_snapshot(me
 
     def has_caught_up():
         with contextlib.suppress(OSError):
-            return any(line.startswith("Zxid: ") and int(line[6:], 16) >= last for line in servers.four_letters(small.port, b"srvr").splitlines())
+            lines = servers.four_letters(small.port, b"srvr").splitlines()
+            return any(line.startswith("Zxid: ") and int(line[6:], 16) >= last for line in lines)
 
     wire.eventually(has_caught_up, within_s=120, every_s=0.2)
     assert "does not fit in memory" in small.log(), small.log()

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::net::LinkSpeed;
+use crate::plan::WorkloadFocus;
 use falconer_core::zab::message::EncodedPeerMessage;
 
 const CHECK_EVERY_MS: u64 = 100;
@@ -28,6 +29,8 @@ impl World {
                 self.net.slow_down(LinkSpeed { kbit_per_s, delay_us: round_trip_ms * 500 }, self.now_us + for_ms * 1000);
                 Some("slow network")
             }
+            // A recipe would take the response for that of its own request.
+            SimFault::LargeWrite { .. } if self.plan.focus == WorkloadFocus::Recipes => None,
             SimFault::LargeWrite { client, frame_bytes } => {
                 let now_ms = self.now_ms();
                 if !self.clients.get_mut(client)?.client.create_large(frame_bytes, &mut self.checker, now_ms) {
