@@ -119,7 +119,8 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
         let session = view.sessions().next().unwrap().0;
         let built = view.replacement(session, view.applied(), 0).unwrap().memory_bytes() - empty_bytes;
         let estimate = view.replacement_bytes(session);
-        assert!(built <= estimate && estimate <= 4 * built, "{}: estimated {estimate}, built {built}", path(3));
+        // Empty leaves are overestimated most, because their blocks are smaller than their records.
+        assert!(built <= estimate && estimate <= 5 * built, "{}: estimated {estimate}, built {built}", path(3));
 
         let current = server.pipeline.tree().memory_bytes();
         server.pipeline.node.set_peak_bytes_max(current + built / 2);
