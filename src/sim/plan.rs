@@ -281,7 +281,9 @@ impl SimPlan {
         // Consumers would see the quota's usage, which changes without a transaction.
         let is_plain = plan.focus == WorkloadFocus::Everything && plan.consumers == 0 && !plan.is_lastingly_slow();
         plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
-        plan.read_only = is_plain && plan.voters > 1 && SimRng::new(seed ^ 0x4ead).chance(12);
+        // The visitor compares with the commits, which do not include the state that `recover` writes.
+        let is_replicated = plan.voters > 1 && plan.story != Some(Scenario::LostMajority);
+        plan.read_only = is_plain && is_replicated && SimRng::new(seed ^ 0x4ead).chance(12);
         plan
     }
 

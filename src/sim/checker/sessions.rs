@@ -93,7 +93,8 @@ impl ClientChecker {
     /// Asserts that no open session has been silent for its timeout plus `bound_ms` within the current epoch. Call only after a leader has
     /// been stable for long enough.
     pub fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
-        for (session, clock) in &self.clocks {
+        // The checker does not see a consumer's pings.
+        for (session, clock) in self.clocks.iter().filter(|(_, clock)| clock.owner != super::feed::CONSUMER) {
             let due_ms = clock.heard_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms + self.drift_ms(clock) + bound_ms;
             if now_ms > due_ms {
                 violated("G4", format_args!("session 0x{session:x} is open at {now_ms} ms, it was due at {due_ms} ms"));
