@@ -8,6 +8,7 @@ import json
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import threading
 import time
@@ -309,6 +310,11 @@ def restore_volume(server):
     (server.home / "copy").rename(server.data_dir)
 
 
+def accepts(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 @pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
 def test_an_ensemble_returns_from_volume_snapshots_taken_at_different_times(site, order):
     site.start(3)
@@ -322,8 +328,10 @@ def test_an_ensemble_returns_from_volume_snapshots_taken_at_different_times(site
         site.servers[number].terminate()
     for number in order[:2]:
         restore_volume(site.servers[number])
+    # Two old copies that meet before the newest one is up would form a quorum without it.
     for number in order[::-1]:
-        site.restart(number, 3)
+        server = site.restart(number, 3)
+        until(f"server {number} accepts peers", lambda server=server: accepts(server.port))
     site.wait_for(1, 2, 3)
     for number in order:
         assert set(acknowledged) <= nodes(site.servers[number])
