@@ -144,8 +144,9 @@ fn has_local_sessions(config: &Config) -> bool {
 /// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
 fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLimits {
     let (limits, frame_bytes) = (&config.limits, config.client.frame_bytes_max);
-    // A shard's share must hold one large node, if the server's total does.
-    let share = |total: u64| (total as usize / shards).max((frame_bytes + frame_bytes / 8).min(total as usize));
+    // An even share could be smaller than one large node. Only then may the shares add up to more than the total.
+    let large_bytes = if frame_bytes > FRAME_BYTES_BASIC_MAX { frame_bytes + frame_bytes / 8 } else { 0 };
+    let share = |total: u64| (total as usize / shards).max(large_bytes.min(total as usize));
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
         set_watches_bytes_max: limits.set_watches_bytes_max as usize,
