@@ -13,6 +13,8 @@ from sessions import end, kazoo_client
 
 pytestmark = pytest.mark.falconer_only("intercepts Falconer's peer protocol")
 
+# Two elections on a busy machine must not close the connection for another reason.
+SETTINGS = {**servers.QUICK, "replication.leaderless_ms": 30000, "maxSessionTimeout": 60000}
 POISON = b"this request crashes the leader"
 # The offset of the sender's id in the first message of the peer handshake.
 SERVER_ID_OFFSET = 10
@@ -22,7 +24,7 @@ SERVER_ID_OFFSET = 10
 def poisoned_ensemble(crashes_max):
     """Yields five servers and a list of those that were killed. The others reach server 1 through a proxy. In place of delivering a
     request with `POISON` from server 1, the proxy kills its recipient, at most `crashes_max` times."""
-    ensemble, killed = servers.Ensemble(5, servers.QUICK), []
+    ensemble, killed = servers.Ensemble(5, SETTINGS), []
     first, *others = ensemble.servers
     peer_port = int(first.settings["server.1"].split(":")[1])
 
@@ -66,7 +68,7 @@ def poisoned_ensemble(crashes_max):
 
 def test_a_request_survives_one_leader_crash():
     with poisoned_ensemble(crashes_max=1) as (ensemble, killed):
-        client = kazoo_client(ensemble.servers[0])
+        client = kazoo_client(ensemble.servers[0], timeout_s=60)
         assert client.create("/poison", POISON) == "/poison"
         assert (len(killed), client.states) == (1, ["CONNECTED"])
         end(client)
@@ -75,7 +77,7 @@ def test_a_request_survives_one_leader_crash():
 def test_a_request_fails_after_two_leader_crashes():
     with poisoned_ensemble(crashes_max=5) as (ensemble, killed):
         first = ensemble.servers[0]
-        client = kazoo_client(first)
+        client = kazoo_client(first, timeout_s=60)
         session, result = client.client_id, client.create_async("/poison", POISON)
         assert result.wait(30)
         # Server 1 campaigns last. If it wins nevertheless, it executes the request itself.

@@ -108,6 +108,7 @@ def test_every_route_restores_a_random_point(make_server, tmp_path, seed):
             history.step()
             if step == stop:
                 moment, expected = history.point()
+        follower.wait_until_current()
         follower.stop()
     check_restore_in_place(source, history, backup, moment, expected)
 
