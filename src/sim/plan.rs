@@ -189,6 +189,9 @@ pub struct SimPlan {
     /// `replication.read_only_mode`.
     #[serde(default)]
     pub read_only: bool,
+    /// Some servers use the apply stage or a group-commit window.
+    #[serde(default)]
+    pub tunes: bool,
     /// The faults with their injection times in ms, in order.
     pub faults: Vec<(u64, SimFault)>,
 }
@@ -238,6 +241,7 @@ impl SimPlan {
             scrubs: false,
             quota: false,
             read_only: false,
+            tunes: true,
             faults: Vec::new(),
         };
         if plan.reconfigures {

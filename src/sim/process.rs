@@ -71,6 +71,8 @@ pub struct ProcessSettings {
     pub small_writes: bool,
     /// See [`crate::plan::SimPlan::offloads`].
     pub offloads: bool,
+    /// See [`crate::plan::SimPlan::tunes`].
+    pub tunes: bool,
     /// Persists watermarks frequently and retains logs for lagging peers. Otherwise more syncs use snapshots.
     pub takes_notes: bool,
     pub seed: u64,
@@ -303,7 +305,9 @@ impl SimProcess {
             stops: false,
             scrubbing: None,
         };
-        tune(&mut process.pipeline, settings);
+        if settings.tunes {
+            tune(&mut process.pipeline, settings);
+        }
         process.pipeline.set_feed(process.feed.clone());
         for (k, shard) in process.shards.iter_mut().enumerate() {
             shard.replica.set_feed(process.feed.clone());

@@ -3,7 +3,7 @@
 use super::{SimArgs, fail};
 use falconer::marks;
 use falconer::sim::mutants::{MUTANTS, NOTICED_BY};
-use falconer::sim::regressions::Regression;
+use falconer::sim::regressions::{self, Regression};
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
@@ -36,6 +36,10 @@ struct MutantDetection {
 pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
     for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
+        if let Some(file) = detecting_plan(name).filter(|_| args.repeats == 1 && args.collect.is_none()) {
+            println!("{name} detected by the plan {file}: {what}");
+            continue;
+        }
         let started = Instant::now();
         let caught: Vec<Option<MutantDetection>> =
             (0..args.repeats).map(|round| hunt_one(args, seconds, name, first_seed(name, round))).collect();
@@ -57,6 +61,19 @@ pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
     }
     println!("{} of {} mutants detected; survivors: {survivors:?}", MUTANTS.len() - survivors.len(), MUTANTS.len());
     std::process::exit(i32::from(!survivors.is_empty()));
+}
+
+/// Returns the name of a regression plan that was saved for the mutant and still fails with it.
+fn detecting_plan(name: &str) -> Option<String> {
+    let directory = Path::new(regressions::DIRECTORY);
+    // Outside the repository there are no plans, and the search uses seeds alone.
+    let mut plans = regressions::all(directory).ok()?.into_iter().filter(|(_, saved)| saved.mutant.as_deref() == Some(name));
+    let fails = |file: &str| {
+        let mut command = Command::new(std::env::current_exe().expect("the executable has a path"));
+        command.args(["--no-shrink", "--mutant", name, "--plan"]).arg(directory.join(file));
+        command.output().expect("the simulator can be started").status.code() == Some(1)
+    };
+    plans.find(|(file, _)| fails(file)).map(|(file, _)| file)
 }
 
 fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<MutantDetection> {

@@ -477,6 +477,7 @@ impl World {
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,
             offloads: self.plan.offloads,
+            tunes: self.plan.tunes,
             takes_notes: self
                 .plan
                 .faults
