@@ -33,7 +33,10 @@ def poisoned_ensemble(crashes_max):
             while data := source.recv(65536):
                 if recipient and POISON in data and len(killed) < crashes_max:
                     killed.append(recipient)
-                    recipient.kill()
+                    # Server 1 counts a crash only if the link closes before its election timeout, and an exit can take longer.
+                    recipient.child.kill()
+                    source.shutdown(socket.SHUT_RDWR)
+                    recipient.wait()
                     break
                 target.sendall(data)
         with suppress(OSError):
