@@ -104,6 +104,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
 /// Mutants that few seeds detect, each with a seed that does, where the first search starts. A change to the server can invalidate a seed;
 /// the search then takes longer, and the seed should be updated.
 pub const NOTICED_BY: &[(&str, u64)] = &[
+    ("CommitsOldEpochsByCounting", 1553),
     ("AcksEpochWhileWriting", 99),
     ("VotesForShorterHistory", 6),
     ("SendsWithHole", 1),
@@ -190,4 +191,4 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
 ];
 
 /// Mutants that need thousands of seeds, and for which no seed or plan is recorded. A single search of all mutants leaves them out.
-pub const WITHOUT_KNOWN_SEED: &[&str] = &["CommitsOldEpochsByCounting", "TrustsAnotherConnection"];
+pub const WITHOUT_KNOWN_SEED: &[&str] = &["TrustsAnotherConnection"];

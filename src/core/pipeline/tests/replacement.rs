@@ -107,12 +107,12 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
     for (path, data) in shapes {
         let mut server = guarded();
         let operator = server.session(0);
+        become_super(&mut server, operator);
         let empty_bytes = server.pipeline.tree().memory_bytes();
         for n in 0..600 {
             let node = CreateRequest { path: path(n).into(), data: Some(data), acl: OPEN_ACL, mode: CreateMode::Persistent };
             assert_eq!(server.err(operator, &Request::Create(node)), Code::OK);
         }
-        become_super(&mut server, operator);
         let records = snapshot(&server);
         upload(&mut server, operator, &records, 10_007);
         let view = server.pipeline.tree().view().clone();
