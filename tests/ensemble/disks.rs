@@ -18,6 +18,8 @@ const SMALL_MIB: u64 = 512;
 const LARGE_MIB: u64 = 1280;
 /// Number of 512 KiB nodes that exceeds a server's preallocated log segments.
 const NODES_TO_FILL_LOG: usize = 560;
+/// Number of 512 KiB nodes whose snapshot exceeds the share of the disk reserve that snapshots may use: 20 MiB on a large volume.
+const NODES_TO_EXCEED_RESERVE: usize = 56;
 /// Number of 500 kB writes that wraps the log around, including the segments retained for peers.
 const WRITES_TO_WRAP_LOG: usize = 1700;
 /// Time limit for writes to resume under a new leader. The old leader waits one second for its disk; the rest is margin.
@@ -122,7 +124,11 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
     let client = connect(&ensemble.hosts(0)).await;
     match &writes {
         Writes::NewNodes => assert!(!fill_up(&client, "large", NODES_TO_FILL_LOG).await, "two of three servers have free space"),
-        Writes::OneNode => overwrite(&client, WRITES_TO_WRAP_LOG).await,
+        Writes::OneNode => {
+            // With a snapshot that fits in its reserve, the full server would reuse its log and keep up.
+            assert!(!fill_up(&client, "large", NODES_TO_EXCEED_RESERVE).await, "two of three servers have free space");
+            overwrite(&client, WRITES_TO_WRAP_LOG).await;
+        }
     }
     // Confirms that the server ran out of space: it lacks writes that the others have.
     ensemble.wait_for("another server leads and is ahead of the full one", |ensemble| {
