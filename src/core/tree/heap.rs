@@ -181,7 +181,7 @@ impl HeapRegion {
 /// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address space limit is reached.
 fn map_at(at: *mut u64, words: usize) -> bool {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: the kernel refuses to replace an existing mapping, so no existing memory is affected.
+    // SAFETY: with MAP_FIXED_NOREPLACE, mmap never replaces an existing mapping, so no existing memory is affected.
     unsafe { libc::mmap(at.cast(), words * 8, libc::PROT_NONE, flags, -1, 0) == at.cast() }
 }
 
