@@ -407,7 +407,7 @@ fn volume_snapshots(plan: &mut SimPlan, dice: &mut SimRng) {
 /// One request crashes every leader that receives it.
 fn poisoned_request(plan: &mut SimPlan, dice: &mut SimRng) {
     plain_ensemble(plan, 5);
-    (plan.election_timeout_ms, plan.duration_ms) = (300, 2500);
+    (plan.election_timeout_ms, plan.duration_ms) = (300, 3500);
     plan.strikes(800 + dice.below(500) as u64, SimFault::Poison);
 }
 

@@ -1,5 +1,6 @@
 """A request that was in flight when its leader crashed is resent once, so a request that crashes leaders leaves a majority running."""
 
+import signal
 import socket
 import threading
 from contextlib import contextmanager, suppress
@@ -18,12 +19,14 @@ SETTINGS = {**servers.QUICK, "replication.leaderless_ms": 30000, "maxSessionTime
 POISON = b"this request crashes the leader"
 # The offset of the sender's id in the first message of the peer handshake.
 SERVER_ID_OFFSET = 10
+# A stopped process is silent and keeps its links open, like one that writes a core dump.
+every_crash = pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGSTOP], ids=["exit", "hang"])
 
 
 @contextmanager
-def poisoned_ensemble(crashes_max):
+def poisoned_ensemble(crashes_max, stop):
     """Yields five servers and a list of those that were killed. The others reach server 1 through a proxy. In place of delivering a
-    request with `POISON` from server 1, the proxy kills its recipient, at most `crashes_max` times."""
+    request with `POISON` from server 1, the proxy sends the signal `stop` to its recipient, at most `crashes_max` times."""
     ensemble, killed = servers.Ensemble(5, SETTINGS), []
     first, *others = ensemble.servers
     peer_port = int(first.settings["server.1"].split(":")[1])
@@ -33,12 +36,9 @@ def poisoned_ensemble(crashes_max):
             while data := source.recv(65536):
                 if recipient and POISON in data and len(killed) < crashes_max:
                     killed.append(recipient)
-                    # Server 1 counts a crash only if the link closes before its election timeout, and an exit can take longer.
-                    recipient.child.kill()
-                    source.shutdown(socket.SHUT_RDWR)
-                    recipient.wait()
-                    break
-                target.sendall(data)
+                    recipient.child.send_signal(stop)
+                elif recipient not in killed:
+                    target.sendall(data)
         with suppress(OSError):
             target.shutdown(socket.SHUT_RDWR)
 
@@ -69,16 +69,18 @@ def poisoned_ensemble(crashes_max):
         ensemble.remove()
 
 
-def test_a_request_survives_one_leader_crash():
-    with poisoned_ensemble(crashes_max=1) as (ensemble, killed):
+@every_crash
+def test_a_request_survives_one_leader_crash(stop):
+    with poisoned_ensemble(1, stop) as (ensemble, killed):
         client = kazoo_client(ensemble.servers[0], timeout_s=60)
         assert client.create("/poison", POISON) == "/poison"
         assert (len(killed), client.states) == (1, ["CONNECTED"])
         end(client)
 
 
-def test_a_request_fails_after_two_leader_crashes():
-    with poisoned_ensemble(crashes_max=5) as (ensemble, killed):
+@every_crash
+def test_a_request_fails_after_two_leader_crashes(stop):
+    with poisoned_ensemble(5, stop) as (ensemble, killed):
         first = ensemble.servers[0]
         client = kazoo_client(first, timeout_s=60)
         session, result = client.client_id, client.create_async("/poison", POISON)

@@ -99,10 +99,6 @@ impl Sequencer {
         self.parked.forget(peer);
         self.clients.forget_server(peer);
         self.lists.on_peer_down(peer);
-        // A leader that stops in an orderly way steps down first.
-        if matches!(self.zab.standing(), RoleStatus::Following { leader, .. } if leader == peer) {
-            self.forwarded.on_leader_crash();
-        }
         self.zab.peer_down(peer, now_ms);
         self.drain_zab_effects(now_ms);
     }
@@ -488,6 +484,9 @@ impl Sequencer {
         self.clients.on_leader_lost();
         self.tentative.clear();
         self.parked.keep_only(me);
+        if self.zab.take_leader_failure() {
+            self.forwarded.on_leader_crash();
+        }
         self.undecided.add(&mut self.forwarded);
         self.release_held();
         self.gate.on_leader_lost(now_ms);

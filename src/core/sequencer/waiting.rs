@@ -10,7 +10,7 @@ use falconer_wire::version::RELAYS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// How often a request is resent after its leader has crashed. The request itself may be the cause, and must not take down every server.
+/// How often a request is resent after its leader crashed or hung. The request itself may be the cause, and must not stop every server.
 const RESENDS_MAX: u8 = 1;
 
 /// Requests in arrival order that wait for a leader, or for this leader to start or to have capacity.
@@ -145,7 +145,7 @@ struct ForwardedRequest {
     record: Vec<u8>,
     /// The client's identities when the request was sent.
     ids: Option<Arc<Identities>>,
-    /// Number of leaders that crashed while the request was in flight.
+    /// Number of leaders that crashed or hung while the request was in flight.
     crashes: u8,
 }
 

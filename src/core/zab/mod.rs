@@ -611,7 +611,10 @@ impl Zab {
                 self.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(heir) }, |_| true);
                 self.outbox.push(ZabEffect::Change(RoleChange::Lost));
             }
-            ZabRole::Follower(_) => self.outbox.push(ZabEffect::Change(RoleChange::Lost)),
+            ZabRole::Follower(_) => {
+                self.transitions.has_leader_failed = cause.is_leader_failure();
+                self.outbox.push(ZabEffect::Change(RoleChange::Lost));
+            }
             ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
     }

@@ -43,6 +43,19 @@ pub(super) enum Cause {
     TransferForSpace,
 }
 
+impl Cause {
+    /// Whether a follower that gives up its leader for this reason must assume that the leader has crashed or hangs. A leader that stops
+    /// in an orderly way steps down first.
+    pub fn is_leader_failure(self) -> bool {
+        match self {
+            Cause::LeaderLinkClosed(_) => true,
+            // The other followers may have noticed the silence first.
+            Cause::LeaderSilent { .. } | Cause::Superseded(_) => !falconer_wire::mutant!(CountsOnlyClosedLinks),
+            _ => false,
+        }
+    }
+}
+
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -81,6 +94,8 @@ struct Transition {
 pub(super) struct Transitions {
     recent: VecDeque<Transition>,
     count: u64,
+    /// Set when this server, as a follower, loses its leader to a failure.
+    pub has_leader_failed: bool,
 }
 
 impl Zab {
@@ -98,9 +113,14 @@ impl Zab {
         self.transitions.count += 1;
     }
 
+    /// Returns whether the latest `RoleChange::Lost` was due to a failure of another server that was leading. Call once per such change.
+    pub(crate) fn take_leader_failure(&mut self) -> bool {
+        std::mem::take(&mut self.transitions.has_leader_failed)
+    }
+
     /// Logs the role changes after the first `logged`, and returns the total.
     pub(crate) fn log_role_changes(&self, logged: u64) -> u64 {
-        let Transitions { recent, count } = &self.transitions;
+        let Transitions { recent, count, .. } = &self.transitions;
         let first = recent.len().saturating_sub((count - logged) as usize);
         for &Transition { to, is_candidate, epoch, cause } in recent.range(first..) {
             match to {

@@ -96,7 +96,7 @@ impl World {
             && listener.peers().iter().any(|peer| peer.server == from)
     }
 
-    /// Kills the leader that the poisoned request is sent to, and asserts that it is resent only once (L5).
+    /// Kills the leader that the poisoned request is sent to, at once or after a hang, and asserts that it is resent only once (L5).
     pub(super) fn on_forward(&mut self, server: u16, leader: u16, message: &PeerMessage<'_>) {
         let (PeerMessage::Forward { boot, shard, submit, .. }, Poison::Armed | Poison::Sent { .. }) = (message, self.poison) else {
             return;
@@ -110,6 +110,9 @@ impl World {
         };
         assert!(crashes <= 2 || self.faults_over, "L5: one request of server {server} crashes {crashes} leaders");
         self.poison = Poison::Sent { request: id, crashes };
-        self.after(0, SimEvent::Die { server: leader });
+        // A process that writes a core dump is silent, and its links stay open.
+        let exit_us = if self.dice.chance(70) { self.plan.election_timeout_ms * 2000 } else { 0 };
+        self.machine(leader).paused_until_us = self.now_us + exit_us;
+        self.after(exit_us, SimEvent::Die { server: leader });
     }
 }
