@@ -63,4 +63,4 @@ pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
-pub use {head_start::PreparedData, start::prepare_process, start::serve_and_notify, start::serve_prepared};
+pub use {head_start::PreparedData, lifecycle::restart_with, start::prepare_process, start::serve_and_notify, start::serve_prepared};

@@ -14,10 +14,12 @@ use falconer_core::log::recovery::RecoveryError;
 use falconer_core::pipeline::LoadError;
 use falconer_wire::limits::SHARDS_MAX;
 use falconer_wire::zxid::Zxid;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::OnceLock;
 
 /// Exit code for corrupt data.
 pub const EXIT_CORRUPT: u8 = 3;
@@ -171,12 +173,19 @@ pub fn give_up(shortage: &dyn Display) -> ! {
     std::process::exit(1)
 }
 
+static RESTART_ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
+
+/// Replaces the arguments of [`restart`], for a process that a command other than `serve` has turned into a server.
+pub fn restart_with(arguments: Vec<OsString>) {
+    RESTART_ARGUMENTS.get_or_init(|| arguments);
+}
+
 /// Re-executes this program in the same process.
 pub fn restart(why: &str) -> ! {
     logging::say(format_args!("restarting: {why}"));
     // The new program inherits this thread's affinity, and would otherwise run on one CPU.
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())
-        .map(|program| Command::new(program).args(std::env::args_os().skip(1)).exec());
+        .map(|program| Command::new(program).args(RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect())).exec());
     give_up(&error.unwrap_or_else(|error| error))
 }

@@ -12,7 +12,7 @@ use super::{TakeoverFailure, failed, load};
 use crate::Exit;
 use clap::Args;
 use falconer_runtime::config::{self, Config, ConfigSources, SettingFlag};
-use falconer_runtime::{logging, prepare_process, serve, serve_prepared};
+use falconer_runtime::{logging, prepare_process, restart_with, serve, serve_prepared};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -85,6 +85,7 @@ impl ShadowArgs {
 
     fn serve(&self, config: Config, store: ShadowStore, handler: &ControlHandler) -> Result<Exit, TakeoverFailure> {
         tracing::info!("the old ensemble has stopped; starting the server");
+        restart_with(vec!["serve".into(), self.config.clone().into()]);
         let running = config.clone();
         let reload = || {
             let loaded = config::load(&self.sources());
