@@ -102,7 +102,7 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
         "ssl.quorum.trustStore.passwordPath=",
         "ssl.quorum.crlFile=tests/tls/revocations.pem",
         "ssl.quorum.hostnameVerification=false",
-        "portUnification=true",
+        "portUnification=false",
         "zookeeperPasswords=true",
         "learnerQuorumPort=0",
         "learnerElectionPort=3889",

@@ -193,6 +193,7 @@ fn every_listener_provides_every_requested_protection() {
     dir.write("secret", &"s".repeat(32));
     let tls_only = format!("{STORES}secureClientPort=4\n");
     let digest = "enforce.auth.enabled=true\nenforce.auth.schemes=digest\n";
+    let (quorum_stores, revocations) = (STORES.replace("ssl.", "ssl.quorum."), "ssl.quorum.crlFile=tests/tls/revocations.pem\n");
     for (lines, error) in [
         (format!("{tls_only}{LEARNERS}"), "clients of ZooKeeper learners would not have to authenticate"),
         (format!("{digest}{LEARNERS}"), "clients of ZooKeeper learners would not have to authenticate"),
@@ -203,13 +204,16 @@ fn every_listener_provides_every_requested_protection() {
         ("server.1=localhost:1:2\nstandaloneEnabled=false\nsslQuorum=true".into(), "encryption needs certificates"),
         (format!("{PEERS}quorum.auth.enableSasl=true"), "peers do not use SASL"),
         (format!("{tls_only}ssl.crl=true"), "set ssl.crlFile"),
+        (
+            format!("{PEERS}{quorum_stores}{revocations}portUnification=true\npeerSecretFile=DIR/secret"),
+            "a revoked peer could still connect",
+        ),
     ] {
         assert_fails(dir.zoo(&lines, &[]), error);
         assert_fails(dir.zoo("", &lines.lines().collect::<Vec<_>>()), error);
     }
     for (lines, warning) in [
         (format!("{tls_only}clientPort=1\nssl.clientAuth=need"), "clients without TLS need no certificate"),
-        (format!("{tls_only}admin.serverAddress=0.0.0.0"), "the admin port serves other hosts without TLS"),
         (format!("{digest}{PEERS}"), "can read the data through the peer port"),
         (format!("audit.enable=true\n{LEARNERS}"), "clients of ZooKeeper learners are not recorded"),
     ] {
@@ -226,6 +230,9 @@ fn protections_are_checked_across_sources() {
     let toml = |text: &str, flags: &[&str]| dir.write("f.toml", &format!("data.dir = 'DIR/'\n{text}")).load("f.toml", flags, false);
     assert_fails(toml("tls.clients = 'need'", &[]), "f.toml:2: tls.clients: client certificates need a TLS port");
     assert_fails(toml("", &["zookeeper.ssl.clientAuth=need"]), "-D: tls.clients: client certificates need a TLS port");
+    let both = "client.tls_port = 4\ntls = { certificate = 'tests/tls/server.pem', trust = 'tests/tls/ca.pem', clients = 'need' }";
+    assert_fails(toml(both, &[]), "the default client port would admit clients without TLS");
+    assert_warns(&toml(&format!("client.plaintext = true\n{both}"), &[]).unwrap(), "clients without TLS need no certificate");
     let learners = "learners = { quorum_port = 2, election_port = 3 }\nsession.zookeeper_passwords = true";
     assert_fails(toml(learners, &["zookeeper.sessionRequireClientSASLAuth=true"]), "-D: auth.required: clients of ZooKeeper learners");
     let peers = "links.revocations = 'tests/tls/revocations.pem'\nfeatures.standalone = false\n[[ensemble.servers]]\nid = 1\nhost = '::1'";

@@ -64,6 +64,8 @@ struct HttpState {
     body_bytes_max: usize,
     /// Whether clients must authenticate, in which case only operators may see nodes and paths.
     enforces_authentication: bool,
+    /// Whether clients must use TLS, in which case nodes and paths leave this host only over HTTPS.
+    enforces_encryption: bool,
 }
 
 /// Handle to the HTTP thread, if it runs.
@@ -102,6 +104,7 @@ pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, 
         traversals: Arc::new(Semaphore::new(1)),
         body_bytes_max: config.client.frame_bytes_max,
         enforces_authentication: config.admits_nobody_unknown(),
+        enforces_encryption: !config.client.plaintext,
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(WORKER_KEEP_ALIVE).build()?;
     // tokio panics if it has no worker for blocking tasks and cannot start one, so the first is started now.

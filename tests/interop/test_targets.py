@@ -4,20 +4,19 @@ Each test runs in a network namespace of its own, because a regression would sen
 FALCONER_OTHER_BIN names a build of release 0.1.0 for the tests that need one.
 """
 
-import functools
 import http.server
 import json
 import os
 import pty
 import socket
 import subprocess
-import sys
 import threading
 from contextlib import contextmanager
 
 import pytest
 import servers
 from kazoo.client import KazooClient
+from namespaces import isolated
 from test_admin import wait_for
 
 pytestmark = [pytest.mark.falconer_only("these are Falconer's own commands"), pytest.mark.time_limit(120)]
@@ -25,26 +24,6 @@ PREVIOUS = os.environ.get("FALCONER_OTHER_BIN")
 DEFAULT_CLIENT_PORT, DEFAULT_ADMIN_PORT = 2181, 8080
 CERTIFICATES = servers.ROOT / "tests" / "tls"
 TLS_CA = ("--tls-ca", CERTIFICATES / "ca.pem")
-
-
-def isolated(test):
-    """Runs the test in a child pytest inside a new network namespace."""
-
-    @pytest.mark.may_skip("needs the privilege to create a network namespace")
-    @functools.wraps(test)
-    def wrapper(**fixtures):
-        if os.environ.get("IN_NETWORK_NAMESPACE"):
-            return test(**fixtures)
-        unshare = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-        if subprocess.run([*unshare, "true"], check=False).returncode != 0:
-            pytest.skip("cannot create a network namespace")
-        name = os.environ["PYTEST_CURRENT_TEST"].split("::", 1)[1].removesuffix(" (call)")
-        command = [*unshare, sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"{__file__}::{name}"]
-        done = subprocess.run(command, env={**os.environ, "IN_NETWORK_NAMESPACE": "1"}, capture_output=True, text=True, check=False)
-        assert done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr
-        return None
-
-    return wrapper
 
 
 def run(*words, code=0, **variables):

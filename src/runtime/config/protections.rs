@@ -83,9 +83,10 @@ fn requested(builder: &ConfigBuilder) -> Vec<(Protection, String)> {
     builder.requests().chain(by_setting).collect()
 }
 
-fn coverage(listener: Listener, protection: Protection, config: &Config) -> Coverage {
+fn coverage(listener: Listener, protection: Protection, builder: &ConfigBuilder) -> Coverage {
+    let config = builder.config();
     match listener {
-        Listener::Client | Listener::TlsClient => client_coverage(listener, protection, config),
+        Listener::Client | Listener::TlsClient => client_coverage(listener, protection, builder),
         Listener::Admin => admin_coverage(protection, config),
         // It serves counters and probes, and no path, session or node.
         Listener::Metrics => Coverage::Full,
@@ -94,15 +95,19 @@ fn coverage(listener: Listener, protection: Protection, config: &Config) -> Cove
     }
 }
 
-fn client_coverage(listener: Listener, protection: Protection, config: &Config) -> Coverage {
+fn client_coverage(listener: Listener, protection: Protection, builder: &ConfigBuilder) -> Coverage {
     use Protection::*;
-    let Config { client, tls, auth, .. } = config;
-    let accepts_plaintext = matches!(listener, Listener::Client) && client.plaintext;
+    let Config { client, tls, auth, .. } = builder.config();
+    let admits_anyone = matches!(listener, Listener::Client) && client.plaintext && auth.required.is_empty();
+    let is_default_port = !builder.has_source("client.plaintext") && !builder.has_source("client.port") && !builder.lists_client_port();
     match protection {
         ClientCertificates if !client.takes_tls() => {
             Coverage::Missing("client certificates need a TLS port; set secureClientPort (client.tls_port)")
         }
-        ClientCertificates if accepts_plaintext && auth.required.is_empty() => {
+        ClientCertificates if admits_anyone && is_default_port => Coverage::Missing(
+            "the default client port would admit clients without TLS; set client.plaintext to false, or to true to allow them",
+        ),
+        ClientCertificates if admits_anyone => {
             Coverage::Partial("clients without TLS need no certificate; to refuse them, remove clientPort or set client.plaintext to false")
         }
         ClientRevocation if tls.revocations.is_none() => {
@@ -118,12 +123,11 @@ fn admin_coverage(protection: Protection, config: &Config) -> Coverage {
     let admin = &config.admin;
     match protection {
         AdminCertificates if !admin.https_only => Coverage::Missing("plain HTTP would bypass it; set admin.https_only (admin.forceHttps)"),
-        ClientEncryption if !admin.https_only && !admin.address.is_loopback() => {
-            Coverage::Partial("the admin port serves other hosts without TLS; set admin.https_only (admin.forceHttps)")
-        }
+        // The route guard keeps nodes, paths and logins off plain HTTP from other hosts.
+        ClientEncryption => Coverage::Full,
         // Where clients must authenticate, the admin server shows nodes only to operators.
         ClientAuthentication | ClientCertificates => Coverage::Full,
-        ClientEncryption | ClientRevocation | AdminCertificates | Audit => Coverage::Full,
+        ClientRevocation | AdminCertificates | Audit => Coverage::Full,
         PeerEncryption | PeerAuthentication | PeerRevocation => Coverage::Full,
     }
 }
@@ -148,7 +152,7 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
             Coverage::Missing("peers present no certificates; set links.certificate (ssl.quorum.keyStore.location)")
         }
         PeerRevocation if links.accept_uncertified => {
-            Coverage::Partial("peer certificates are not verified while links.accept_uncertified (portUnification) is on")
+            Coverage::Missing("a revoked peer could still connect; turn links.accept_uncertified (portUnification) off first")
         }
         ClientAuthentication | ClientCertificates if !authenticates && config.admits_nobody_unknown() => Coverage::Partial(
             "any process on this machine can read the data through the peer port; set replication.peer_secret_file (peerSecretFile)",
@@ -179,7 +183,7 @@ pub(super) fn check(builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
     let mut warnings = Vec::new();
     for (protection, key) in requested(builder) {
         for listener in Listener::open(builder.config()) {
-            match coverage(listener, protection, builder.config()) {
+            match coverage(listener, protection, builder) {
                 Coverage::Full => {}
                 Coverage::Partial(gap) => warnings.push(format!("{key}: {gap}")),
                 Coverage::Missing(gap) => return Err(ConfigError::Relation(format!("{key}: {gap}"))),

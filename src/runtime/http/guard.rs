@@ -21,6 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const CROSS_ORIGIN: &str = "cross-origin requests are not allowed";
+const NEEDS_HTTPS: &str = "Clients of this server must use TLS, so this route needs HTTPS. Enable it with admin.https or admin.https_only.";
 /// Stands for a path that the caller may not see.
 const PROTECTED: &str = "(protected)";
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,9 +44,14 @@ impl Call {
         let credentials = head.headers.remove(AUTHORIZATION);
         let mut call = Call { state, peer: connection.peer, ids: Vec::new(), head, body: Mutex::new(body) };
         let (is_enforced, has_credentials) = (call.state.enforces_authentication, credentials.is_some());
+        let needs_https = call.state.enforces_encryption && connection.is_exposed();
         let needs_login = match right {
             Right::Probe | Right::Status | Right::Reset => false,
-            Right::Metrics => is_enforced && has_credentials,
+            Right::Metrics => is_enforced && has_credentials && !needs_https,
+            _ if needs_https => {
+                call.audit_denial();
+                return Err(call.refuse(HttpResponse::refusal(403, NEEDS_HTTPS)));
+            }
             Right::Local => is_enforced,
             Right::Paths | Right::Read => is_enforced || has_credentials,
             Right::Operator | Right::Backup | Right::Restore => true,

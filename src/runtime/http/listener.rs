@@ -15,6 +15,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -44,6 +45,7 @@ pub struct HttpListener {
 pub struct Connection {
     pub peer: SocketAddr,
     pub listener: HttpListener,
+    is_tls: AtomicBool,
     requests: Arc<Semaphore>,
     /// `None` while a request is in progress.
     idle_since: Mutex<Option<Instant>>,
@@ -56,6 +58,11 @@ pub struct RequestPermit {
 }
 
 impl Connection {
+    /// Whether the connection's bytes cross a network unencrypted.
+    pub fn is_exposed(&self) -> bool {
+        !self.is_tls.load(Ordering::Relaxed) && !self.peer.ip().is_loopback()
+    }
+
     pub async fn begin_request(self: Arc<Self>) -> RequestPermit {
         let permit = self.requests.clone().acquire_owned().await.expect("the semaphore is never closed");
         *self.idle_since() = None;
@@ -115,7 +122,8 @@ impl HttpListener {
                 Ok((socket, peer)) => {
                     let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                     let idle_since = Mutex::new(Some(Instant::now()));
-                    let connection = Arc::new(Connection { peer, listener: self, requests: requests.clone(), idle_since });
+                    let connection =
+                        Arc::new(Connection { peer, listener: self, is_tls: false.into(), requests: requests.clone(), idle_since });
                     let task = tokio::spawn(serve(socket, connection.clone(), state.clone(), router.clone(), plaintext.clone()));
                     open.push((connection, task));
                     // Let the connection read its request before a burst of later ones can evict it.
@@ -159,6 +167,7 @@ async fn serve(socket: TcpStream, connection: Arc<Connection>, state: Arc<HttpSt
             };
             // A failed handshake is reported to the client with a TLS alert.
             if let Ok(Ok(stream)) = timeout(idle, handshake).await {
+                connection.is_tls.store(true, Ordering::Relaxed);
                 serve_http(stream, connection, router, idle).await;
             }
         }
