@@ -49,7 +49,7 @@ async fn acknowledged_writes_survive_kill_9() {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| tokio::spawn(write_until(stop.clone(), server.address.clone(), writer, round, acknowledged.clone())))
             .collect();
-        let deadline = Instant::now() + process::PATIENCE;
+        let deadline = Instant::now() + process::WAIT_TIMEOUT;
         while acknowledged.lock().unwrap().len() < target {
             assert!(Instant::now() < deadline, "round {round}: writes make no progress");
             tokio::time::sleep(Duration::from_millis(5)).await;

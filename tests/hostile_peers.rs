@@ -14,11 +14,11 @@ const SCRIPTS: u64 = 1500;
 fn what_others_say_ends_no_server() {
     let (mut led, mut followed, mut had_history, mut skipped, mut grew) = (0, 0, 0, 0, 0);
     for seed in 0..SCRIPTS {
-        let mut dice = SimRng::new(seed);
-        let (mut member, mut left) = (Member::default(), 200 + dice.below(5000));
+        let mut rng = SimRng::new(seed);
+        let (mut member, mut left) = (Member::default(), 200 + rng.below(5000));
         member.live(|n| {
             left = left.checked_sub(1)?;
-            Some(dice.below(n))
+            Some(rng.below(n))
         });
         let (standing, has_history) = member.standing();
         led += u64::from(matches!(standing, RoleStatus::Leading { .. }));

@@ -3,7 +3,7 @@
 
 mod process;
 
-use process::{PATIENCE, Process, Server, data_dir, free_port, poll};
+use process::{Process, Server, WAIT_TIMEOUT, data_dir, free_port, poll};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -61,7 +61,7 @@ impl Recipe {
 
 #[track_caller]
 fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
-    poll(probe).unwrap_or_else(|| panic!("not within {PATIENCE:?}: {what}"))
+    poll(probe).unwrap_or_else(|| panic!("not within {WAIT_TIMEOUT:?}: {what}"))
 }
 
 #[track_caller]

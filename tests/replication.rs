@@ -4,7 +4,7 @@
 mod process;
 
 use process::ensemble::{Ensemble, EnsembleSpec, Host};
-use process::{PATIENCE, SERVING, despite_connection_loss};
+use process::{SERVING, WAIT_TIMEOUT, despite_connection_loss};
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 
@@ -25,7 +25,7 @@ fn restart(ensemble: &mut Ensemble, id: u16) {
 }
 
 async fn connect(hosts: &str) -> zk::Client {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match zk::Client::connector().with_session_timeout(SESSION_TIMEOUT).connect(hosts).await {
             Ok(client) => return client,
@@ -37,7 +37,7 @@ async fn connect(hosts: &str) -> zk::Client {
 
 /// Creates a node, retrying with a new connection if the connection is lost.
 async fn create(hosts: &str, path: &str) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match connect(hosts).await.create(path, path.as_bytes(), &OPEN(zk::CreateMode::Persistent)).await {
             Ok(_) | Err(zk::Error::NodeExists) => return,
@@ -85,7 +85,7 @@ async fn what_is_written_on_one_is_read_on_all() {
     let moved = connector().with_session(session).connect(&ensemble.address(other)).await.expect("sessions move");
     assert!(moved.check_stat("/a/mine").await.unwrap().is_some());
     drop(moved);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while read_on(&ensemble, one, "/a/mine").await.is_some() {
         assert!(Instant::now() < deadline, "a closed session's node stays\n{}", ensemble.logs());
     }

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command and returns its exit code and combined output.
 fn falconer(line: &str) -> (i32, String) {
@@ -151,7 +151,7 @@ fn open_session(port: u16, certificate: &str) -> StreamOwned<ClientConnection, T
     let store = |name: &str| read_store(&std::fs::read(format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap(), "").unwrap();
     let config = client_config(&store("ca.pem"), Some(&store(certificate))).unwrap();
     let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let mut stream = StreamOwned::new(ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap(), socket);
     // Connect request: protocol version, last zxid, timeout, session id, password of 16 bytes, read-only flag.
     let mut connect = [0; 45];

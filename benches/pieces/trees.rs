@@ -122,8 +122,8 @@ fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
         let mut bytes = 0;
         for i in 0..100 {
             zxid = zxid.next();
-            let asker = RequestContext::new(&grown.state, SESSION, &nobody, zxid, 1);
-            bytes += match prepare.change(&asker, &requests(i)).unwrap_or_else(|code| panic!("error {code}")) {
+            let context = RequestContext::new(&grown.state, SESSION, &nobody, zxid, 1);
+            bytes += match prepare.change(&context, &requests(i)).unwrap_or_else(|code| panic!("error {code}")) {
                 PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => path.len(),
                 _ => unreachable!("creates and sets only"),
             };

@@ -42,7 +42,7 @@ impl IterationBench {
         turns.requests.clear();
         (0..100).for_each(|xid| request.encode_frame(xid, &mut turns.requests));
         (0..ANSWERS_PER_S / 100).for_each(|_| assert!(turns.turn() > 0));
-        turns.take_figures();
+        turns.take_stats();
         turns.requests.truncate(turns.requests.len() / 100 * count);
         turns
     }
@@ -70,7 +70,7 @@ impl IterationBench {
     }
 
     /// Collects the stats that a shard reports for metrics.
-    fn take_figures(&mut self) -> usize {
+    fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
         let (figures, times, stages) = (shard.figures(), shard.meter().times().to_vec(), shard.meter().stages().to_vec());
         let (samples, slowest) = shard.take_samples();
@@ -104,5 +104,5 @@ pub fn hundred_writes() -> Work {
 
 pub fn figures() -> Work {
     let mut turns = IterationBench::of(&READ, 1);
-    Box::new(move || turns.take_figures())
+    Box::new(move || turns.take_stats())
 }

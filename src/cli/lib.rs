@@ -19,7 +19,6 @@ mod ensemble;
 mod ensemble_files;
 mod error;
 mod export;
-mod held;
 mod import;
 mod import_source;
 mod imported;
@@ -34,8 +33,8 @@ mod parents;
 mod path;
 mod private_files;
 mod progress;
+mod recipes;
 mod recover;
-mod secured;
 mod serve;
 mod shell;
 mod status;
@@ -44,6 +43,7 @@ mod survivor;
 mod table;
 mod takeover;
 mod tls_check;
+mod tls_options;
 mod top;
 mod transfer;
 mod typed_flags;
@@ -58,19 +58,19 @@ pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
-pub use held::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
 pub use import::{Import, run as import};
 pub use login::SaslClientExchange;
 pub use manual::{Completions, Man, completions, man};
 pub use mirror::{Mirror, run as mirror};
 pub use output::print;
+pub use recipes::{Elect, Lock, MemberArgs, QueueArgs, WatchArgs, run as hold};
 pub use recover::{Recover, run as recover};
-pub use secured::TlsOptions;
 pub use serve::{Serve, ServeFlags};
 pub use shell::{Shell, run as shell};
 pub use status::{StatusCommand, run as status};
 pub use takeover::{Takeover, run as takeover};
 pub use tls_check::{TlsCommand, run as tls};
+pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
 // Shared with the load generator.
@@ -123,7 +123,7 @@ impl Arguments {
     /// Parses the command line. Exits the process on a usage error or after printing help. Does not return in the supervisor process
     /// that `lock` and similar commands start.
     pub fn read() -> Arguments {
-        held::supervise_if_requested();
+        recipes::supervise_if_requested();
         let words: Vec<_> = with_two_dashes(std::env::args_os()).collect();
         let matches = definition().try_get_matches_from(&words).unwrap_or_else(|error| {
             // Parse again without environment variables, so that the error mentions only what the user typed.

@@ -1,7 +1,7 @@
 //! Starts SASL exchanges from the user's credentials.
 
 use crate::error::CliError;
-use crate::secured::host;
+use crate::tls_options::host;
 use falconer_client::{SaslExchange, SessionError};
 use falconer_runtime::config::SaslLogin;
 

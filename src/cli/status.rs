@@ -4,8 +4,8 @@ use crate::Exit;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::{CommandOutput, print};
-use crate::secured::TlsOptions;
 use crate::table::aligned;
+use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use falconer_runtime::admin::membership;
@@ -70,9 +70,9 @@ pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String 
 pub(crate) fn confirm_on(to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
     if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
         let address = &to.access().server;
-        let manner = SurveyOptions { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
+        let survey_options = SurveyOptions { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
         let mut named = address.split('/').next().unwrap_or_default().split(',');
-        let status = named.find_map(|server| survey::status(server.trim(), &manner).ok().filter(|status| status.serving));
+        let status = named.find_map(|server| survey::status(server.trim(), &survey_options).ok().filter(|status| status.serving));
         tell_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
     }
     out.confirm(change)

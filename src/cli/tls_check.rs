@@ -1,7 +1,7 @@
 //! `falconer tls check`: diagnoses a TLS connection step by step and suggests remedies. It continues after a failed check, so that one
 //! run reports every problem that a client can observe.
 
-use crate::secured::{TlsOptions, host};
+use crate::tls_options::{TlsOptions, host};
 use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
 use falconer_auth::tls::{BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for, meaning};

@@ -7,7 +7,7 @@ use crate::access::ClientSettings;
 use crate::backup::AdminPort;
 use crate::error::CliError;
 use crate::output::print;
-use crate::secured::TlsOptions;
+use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::fourletter;
 use falconer_runtime::admin::top::{Slow, Top, TopEntry};

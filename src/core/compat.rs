@@ -4,11 +4,14 @@ use crate::acl::identities::Identities;
 use crate::acl::schemes::AuthSchemes;
 use crate::conn_id::ConnId;
 use crate::pipeline::{Pipeline, ShardMessage};
+use crate::prepare::quota::QuotaEnforcer;
+use crate::sequencer::Sequencer;
 use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
 use crate::shard::sampler::RequestSampler;
 use crate::shard::{Shard, WatchSample};
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
+use crate::zab::Zab;
 use falconer_wire::record::AuthId;
 use std::fmt::Display;
 
@@ -32,8 +35,13 @@ renamed! {
     LatencyMeter::has_news(self: &Self) -> bool => has_unsent;
     Pipeline::tiding(self: &Self) -> Option<&ShardMessage> => next_shard_message;
     Pipeline::told(self: &mut Self) => pop_shard_message;
+    QuotaEnforcer::figures_alone(self: &Self) -> QuotaEnforcer => usage_only;
     RequestSampler::is_dear(self: &Self, work: u64) -> bool => is_expensive;
     RequestSampler::passes(self: &mut Self, work: u64) -> bool => skips;
+    Sequencer::begin_anew(self: &mut Self) => forget_sessions;
+    Sequencer::is_mending(self: &Self) -> bool => is_repairing;
+    Sequencer::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
+    Shard::has_arrears(self: &Self) -> bool => has_event_backlog;
     Shard::has_dismissed_all(self: &Self) -> bool => is_draining_all;
     Shard::has_writes_under_way(self: &Self) -> bool => has_writes_in_flight;
     Shard::look(self: &mut Self, frame: &[u8], ids: Vec<AuthId>) -> Vec<u8> => inspect;
@@ -45,4 +53,7 @@ renamed! {
     Watches::keep(self: &mut Self, audience: &WatchAudience, number: u64, event: PendingWatchEvent<'_>) => add_to_backlog;
     Watches::last_kept(self: &Self) -> u64 => last_event_number;
     Watches::owes_on_fewer(self: &Self, conn: ConnId, paths: usize) -> bool => has_backlog_on_fewer;
+    Zab::is_mending(self: &Self) -> bool => is_repairing;
+    Zab::lacks_room(self: &Self) -> bool => lacks_disk_space;
+    Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
 }

@@ -116,11 +116,11 @@ struct ZkLearnerLink {
 impl ZkLearnerLink {
     /// Records the session's identities. Returns whether they have changed and must be sent to the sequencer.
     fn update_identities(&mut self, session: i64, identities: &[u8]) -> bool {
-        let is_news = self.sent_identities.get(&session).is_none_or(|told| told != identities);
-        if is_news {
+        let needs_update = self.sent_identities.get(&session).is_none_or(|told| told != identities);
+        if needs_update {
             self.sent_identities.insert(session, identities.to_vec());
         }
-        is_news
+        needs_update
     }
 }
 
@@ -372,8 +372,8 @@ impl ZkLearners {
                     self.refuse(id, session, cxid, Code::UNIMPLEMENTED);
                 }
                 (Ok(_), Some(ids)) if record.len() <= FRAME_BYTES_BASIC_MAX => {
-                    let is_news = self.links.get_mut(&id).is_some_and(|link| link.update_identities(session, ids.encoded()));
-                    self.submit(id, wanted, opcode, session, None, Some(ids.encoded()).filter(|_| is_news), record);
+                    let needs_update = self.links.get_mut(&id).is_some_and(|link| link.update_identities(session, ids.encoded()));
+                    self.submit(id, wanted, opcode, session, None, Some(ids.encoded()).filter(|_| needs_update), record);
                 }
                 _ => self.refuse(id, session, cxid, Code::MARSHALLING_ERROR),
             },

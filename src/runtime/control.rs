@@ -12,7 +12,7 @@ use crate::os::sys::Waker;
 use crate::peer_queries::PeerQueryMessage;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
-use crate::shields::PortTransport;
+use crate::tls_layer::PortTransport;
 use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
 use falconer_auth::tls::TlsAcceptor;
@@ -178,7 +178,7 @@ pub const TAKE: [u8; 4] = *b"\0tak";
 /// Handle through which other threads reach one core's event loop.
 pub struct CoreHandle {
     pub sleep: SleepFlag,
-    pub bell: Arc<Waker>,
+    pub waker: Arc<Waker>,
     /// True while the core has any watches.
     pub watching: AtomicBool,
     /// Time of the last loop iteration; 0 before the loop runs.
@@ -191,7 +191,7 @@ impl CoreHandle {
     pub fn new() -> io::Result<CoreHandle> {
         Ok(CoreHandle {
             sleep: SleepFlag::default(),
-            bell: Arc::new(Waker::new()?),
+            waker: Arc::new(Waker::new()?),
             watching: AtomicBool::new(false),
             last_iteration_ms: AtomicU64::new(0),
             ring: OnceLock::new(),
@@ -214,7 +214,7 @@ impl CoreHandle {
         if self.sleep.claim() {
             match self.ring.get() {
                 Some(ring) => with.wake(*ring),
-                None => self.bell.ring(),
+                None => self.waker.ring(),
             }
         }
     }
@@ -222,11 +222,11 @@ impl CoreHandle {
     /// Queues a message and wakes the core.
     pub fn post(&self, mail: CoreMessage) {
         self.mailbox.lock().expect("lock poisoned").push(mail);
-        self.bell.ring();
+        self.waker.ring();
     }
 
     /// Takes all queued messages, in order.
-    pub fn take_mail(&self) -> Vec<CoreMessage> {
+    pub fn take_messages(&self) -> Vec<CoreMessage> {
         std::mem::take(&mut *self.mailbox.lock().expect("lock poisoned"))
     }
 }

@@ -123,7 +123,7 @@ impl CoreLoop {
     }
 
     fn drain_mailbox(&mut self, now: ClockReading) {
-        for mail in self.server.cores[self.core].take_mail() {
+        for mail in self.server.cores[self.core].take_messages() {
             match (mail, &mut self.pipeline) {
                 (CoreMessage::Exit, _) => self.exiting = true,
                 (CoreMessage::Pipeline(mail), pipeline) => {

@@ -6,12 +6,12 @@
 
 use crate::config::Config;
 use crate::core_loop::CoreLoop;
-use crate::head_start::{SnapshotPreload, replay_log};
 use crate::lifecycle::{AbortOnPanic, LifecycleEvent, StartError};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
 use crate::pipeline::{PipelineChannels, PipelineDriver};
+use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadProgress;
 use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
@@ -44,7 +44,7 @@ pub struct CoreThreadArgs {
     pub ends: Option<(PipelineChannels, Vec<mpsc::Sender<Arc<TreeView>>>)>,
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
     /// Set on the pipeline core if the snapshot is being preloaded.
-    pub head_start: Option<SnapshotPreload>,
+    pub preload: Option<SnapshotPreload>,
     pub disk: Arc<FileDisk>,
     pub recovered: Arc<RecoveredLog>,
     pub config: Arc<Config>,
@@ -120,7 +120,7 @@ fn run(seed: CoreThreadArgs) {
 
 fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let (server, core) = (seed.links.server.clone(), seed.links.core);
-    let ring = IoRing::new(seed.host, server.cores[core].bell.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+    let ring = IoRing::new(seed.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
     if let busy_poll_us @ 1.. = seed.config.tuning.napi_busy_poll_us
         && let Err(error) = ring.enable_napi(busy_poll_us)
@@ -128,7 +128,7 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     {
         tracing::warn!(%error, "tuning.napi_busy_poll_us has no effect: it needs io_uring on Linux 6.9 or newer");
     }
-    let CoreThreadArgs { links, ends, first_view, head_start, disk, recovered, config, progress, .. } = seed;
+    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, .. } = seed;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
@@ -136,7 +136,7 @@ fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| progress.set_done(bytes);
         let (hash_seed, committed) = (hash_seed(), recovered.committed);
-        let state = match head_start.and_then(|begun| begun.finish(recovered.snapshot)) {
+        let state = match preload.and_then(|begun| begun.finish(recovered.snapshot)) {
             Some(state) => replay_log(&disk, &recovered, state, report)?,
             None => load_state(&*disk, &recovered, committed, hash_seed, report)
                 .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,

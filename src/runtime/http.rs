@@ -51,7 +51,7 @@ type Outcome<T = HttpResponse> = Result<T, HttpResponse>;
 struct HttpState {
     server: Arc<ServerShared>,
     /// Set after recovery.
-    questions: OnceLock<mpsc::Sender<FourLetterRequest>>,
+    queries: OnceLock<mpsc::Sender<FourLetterRequest>>,
     tls: Arc<HttpTls>,
     config: AdminConfig,
     /// This server's client address.
@@ -73,10 +73,10 @@ pub struct HttpServer(Option<Arc<HttpState>>);
 
 impl HttpServer {
     /// Serves all routes from now on. Call once the data directory is recovered and the admin thread runs.
-    pub fn open(&self, config: &Config, questions: mpsc::Sender<FourLetterRequest>) {
+    pub fn open(&self, config: &Config, queries: mpsc::Sender<FourLetterRequest>) {
         if let Some(state) = &self.0 {
             state.operators.issue_token(&config.data.dir);
-            state.questions.get_or_init(|| questions);
+            state.queries.get_or_init(|| queries);
         }
     }
 }
@@ -96,7 +96,7 @@ pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, 
         // Each consumer counts as a request in progress, and the other routes keep the other half of those.
         feed_consumers: Arc::new(Semaphore::new(server.plan.http_connections / 4)),
         server,
-        questions: OnceLock::new(),
+        queries: OnceLock::new(),
         tls,
         config: config.admin.clone(),
         client_address: config.tls_address().filter(|_| !config.client.uses_port()).unwrap_or(config.client_address()),
@@ -127,13 +127,13 @@ impl HttpState {
 
     /// Returns true until the data directory is recovered and the admin thread runs.
     fn is_recovering(&self) -> bool {
-        self.questions.get().is_none()
+        self.queries.get().is_none()
     }
 
     /// Executes a four-letter command on the admin thread, and returns the stats that it collects.
     async fn stats(&self, word: [u8; 4], argument: Box<[u8]>) -> ServerStats {
         let (asker, stats) = oneshot::channel();
-        let admin_thread = self.questions.get().expect("no handler that needs stats runs during recovery");
+        let admin_thread = self.queries.get().expect("no handler that needs stats runs during recovery");
         // The receiving thread runs until all senders are dropped.
         let _ = admin_thread.send(FourLetterRequest { asker: FourLetterRequester::Http(asker), word, argument });
         *stats.await.expect("every stats request gets a response")

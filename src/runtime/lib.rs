@@ -2,16 +2,17 @@
 //! no decisions about data or protocol.
 //!
 //! ```text
-//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> shields (TLS) <──> Shard
+//! start ──> core_thread (one per core, pinned) ──> core_loop ──┬── shard: sockets <──> tls_layer <──> Shard
 //!                                                              └── pipeline, on one core: Sequencer, Journal, log writes
 //! between cores: mesh (requests up, responses down) and commit_ring (committed batches, to every core)
 //! to other servers: links (threads that connect, accept and authenticate) ──> peers, on the pipeline core
 //! to ZooKeeper learners: learners, one more reader of the commit ring
-//! other threads: background (slow file I/O), feed_archive (old changes), questions (four-letter commands), http (admin server),
+//! other threads: background (slow file I/O), feed_archive (old changes), admin_thread (four-letter commands), http (admin server),
 //! kerberos (client tokens), certificates, signals
 //! ```
 
 pub mod admin;
+mod admin_thread;
 mod atomic;
 mod audit;
 mod background;
@@ -21,15 +22,14 @@ pub mod config;
 mod control;
 mod core_loop;
 mod core_thread;
-mod doors;
 mod escape;
 mod feed_archive;
-mod head_start;
 mod http;
 mod kerberos;
 mod learners;
 mod lifecycle;
 pub mod links;
+mod listeners;
 pub mod logging;
 mod membership_file;
 pub mod mesh;
@@ -38,9 +38,9 @@ mod peer_queries;
 pub mod peers;
 mod pipeline;
 mod placement;
+mod preload;
 mod probe;
 mod progress;
-mod questions;
 mod repair;
 mod report;
 #[doc(hidden)]
@@ -48,10 +48,10 @@ pub mod resources;
 pub mod ring;
 mod settings;
 mod shard;
-mod shields;
 mod sockets;
 mod start;
 pub mod survey;
+mod tls_layer;
 mod wake_window;
 
 pub use lifecycle::StartError;
@@ -63,4 +63,4 @@ pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
-pub use {head_start::PreparedData, lifecycle::restart_with, start::prepare_process, start::serve_and_notify, start::serve_prepared};
+pub use {lifecycle::restart_with, preload::PreparedData, start::prepare_process, start::serve_and_notify, start::serve_prepared};

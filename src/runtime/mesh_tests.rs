@@ -191,15 +191,15 @@ mod model {
         loom::model(|| {
             let (mut producer, mut consumer) = slot_ring::<u64>(2);
             let sleep = loom::sync::Arc::new(SleepFlag::default());
-            let bell = loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
-            let (writers_sleep, writers_bell) = (sleep.clone(), bell.clone());
+            let waker = loom::sync::Arc::new((loom::sync::Mutex::new(false), loom::sync::Condvar::new()));
+            let (writers_sleep, writer_waker) = (sleep.clone(), waker.clone());
             let writer = thread::spawn(move || {
                 for value in 0..2 {
                     producer.push(value).unwrap();
                     producer.publish();
                     if writers_sleep.claim() {
-                        *writers_bell.0.lock().unwrap() = true;
-                        writers_bell.1.notify_one();
+                        *writer_waker.0.lock().unwrap() = true;
+                        writer_waker.1.notify_one();
                     }
                 }
             });
@@ -209,9 +209,9 @@ mod model {
                 if consumer.has_news() {
                     sleep.awake();
                 } else {
-                    let mut rung = bell.0.lock().unwrap();
+                    let mut rung = waker.0.lock().unwrap();
                     while !*rung {
-                        rung = bell.1.wait(rung).unwrap();
+                        rung = waker.1.wait(rung).unwrap();
                     }
                     *rung = false;
                 }

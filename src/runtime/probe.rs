@@ -72,8 +72,8 @@ pub fn probe(cores: usize) -> Result<(), ProbeError> {
         Some((_, missing)) => return Err(ProbeError::TooOld { found: kernel_release(), missing }),
         None => drop(uring),
     }
-    let bell = Waker::new().map_err(ProbeError::Other)?;
-    match Uring::new(Arc::new(bell), 8, RECEIVE_BUFFER_BYTES) {
+    let waker = Waker::new().map_err(ProbeError::Other)?;
+    match Uring::new(Arc::new(waker), 8, RECEIVE_BUFFER_BYTES) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
             Err(ProbeError::TooOld { found: kernel_release(), missing: "a ring of provided buffers" })
         }

@@ -1,9 +1,9 @@
-//! Builds one core's stats report: its counters, plus the lists that a command asks for. `questions` aggregates the reports.
+//! Builds one core's stats report: its counters, plus the lists that a command asks for. `admin_thread` aggregates the reports.
 
 use crate::admin::fourletter::{SESSIONS, TOP};
 use crate::admin::{ConnectionStats, SessionStats, StatsListings};
 use crate::control::CoreReport;
-use crate::shields::TlsLayer;
+use crate::tls_layer::TlsLayer;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::shard::Shard;
 use falconer_core::shard::conn::{ClientConn, ConnPhase};

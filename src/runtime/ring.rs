@@ -150,11 +150,11 @@ macro_rules! on {
 }
 
 impl IoRing {
-    /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
-    pub fn new(host: IoBackend, bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<IoRing> {
+    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive buffers of `buffer_bytes` each.
+    pub fn new(host: IoBackend, waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<IoRing> {
         Ok(match host {
-            IoBackend::Uring => IoRing::Uring(Uring::new(bell, buffers, buffer_bytes)?),
-            IoBackend::Epoll => IoRing::Epoll(Epoll::new(bell, buffers, buffer_bytes)?),
+            IoBackend::Uring => IoRing::Uring(Uring::new(waker, buffers, buffer_bytes)?),
+            IoBackend::Epoll => IoRing::Epoll(Epoll::new(waker, buffers, buffer_bytes)?),
         })
     }
 

@@ -12,8 +12,8 @@ use crate::mesh::{ByteProducer, SlotConsumer};
 use crate::os::listener;
 use crate::report;
 use crate::ring::{IoEvent, IoRing, ReceivedBuffer, SocketToken};
-use crate::shields::{PortTransport, TlsInput, TlsLayer};
 use crate::sockets::{ClientSockets, ClosedSocket};
+use crate::tls_layer::{PortTransport, TlsInput, TlsLayer};
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::ArchiveRead;
 use falconer_core::handoff::committed::CommittedBatch;
@@ -40,7 +40,7 @@ pub struct ShardChannels {
     pub commits: CommitReader<CommittedBatch>,
     pub downs: SlotConsumer<FromSequencer>,
     pub up: ByteProducer,
-    pub questions: mpsc::Sender<FourLetterRequest>,
+    pub queries: mpsc::Sender<FourLetterRequest>,
     pub long_reads: mpsc::Sender<LongRead>,
     pub(crate) archive: mpsc::Sender<(usize, ArchiveRead)>,
     /// `None` if Kerberos is not configured.
@@ -390,10 +390,10 @@ impl ShardDriver {
             ShardAction::FourLetter(conn, word, argument) => {
                 self.sockets.on_four_letter_command(conn);
                 let address = self.machine.address_of(conn);
-                let question =
+                let query =
                     FourLetterRequest { asker: FourLetterRequester::Client { core: self.channels.core, conn, address }, word, argument };
                 // The admin thread outlives this one.
-                let _ = self.channels.questions.send(question);
+                let _ = self.channels.queries.send(query);
             }
             ShardAction::Kerberos(conn) => {
                 let token = self.machine.kerberos_token(conn);

@@ -5,6 +5,7 @@
 
 mod data_dir;
 
+use crate::admin_thread;
 use crate::audit::AuditLog;
 use crate::background::{self, BackgroundThreads};
 use crate::certificates::{self, Certificates};
@@ -12,14 +13,13 @@ use crate::commit_ring::commit_ring;
 use crate::config::{self, Config};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
-use crate::doors::ClientListeners;
 use crate::feed_archive;
-use crate::head_start::{PreparedData, SnapshotPreload};
 use crate::http;
 use crate::kerberos;
 use crate::learners;
 use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::links::{DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState, SharedPeerCredentials};
+use crate::listeners::ClientListeners;
 use crate::logging;
 use crate::membership_file::MembershipFile;
 use crate::mesh::{byte_ring, slot_ring};
@@ -30,9 +30,9 @@ use crate::os::sys;
 use crate::os::topology::CpuTopology;
 use crate::pipeline::PipelineChannels;
 use crate::placement::ThreadPlacement;
+use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
 use crate::progress::LoadProgress;
-use crate::questions;
 use crate::resources::{ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::settings;
@@ -117,7 +117,7 @@ fn run(
         Some(PreparedData { disk, recovered, state }) => (Arc::new(disk), Some((recovered, state))),
         None => (Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?), None),
     };
-    let doors = ClientListeners::bind(&config)?;
+    let listeners = ClientListeners::bind(&config)?;
     let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
     let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?;
     let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit_log(&config)?, plan)?;
@@ -126,12 +126,12 @@ fn run(
     // Recovery can take minutes, during which liveness probes must be answered.
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
     let http = http::start(server.clone(), disk.clone(), certificates.http.clone(), &config)?;
-    let (loaded_bytes, mut head_start) = (Arc::new(AtomicU64::new(0)), None);
+    let (loaded_bytes, mut preload) = (Arc::new(AtomicU64::new(0)), None);
     let recovered = if let Some((recovered, state)) = prepared {
-        head_start = Some(SnapshotPreload::Loaded(Box::new(state)));
+        preload = Some(SnapshotPreload::Loaded(Box::new(state)));
         recovered.next_run(false)
     } else {
-        data_dir::recover(&disk, &config, is_new, || head_start = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok())?
+        data_dir::recover(&disk, &config, is_new, || preload = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok())?
     };
     let recovered = recovered.salted(random()? as u64);
     let membership_file = MembershipFile::of(&config);
@@ -144,8 +144,9 @@ fn run(
     log_plan(&server.plan);
     let cores = placements.cores().len() + usize::from(learners.is_some());
     let progress = LoadProgress::new(cores, recovered.bytes_to_load(), loaded_bytes);
-    let data = RecoveredData { disk, recovered, head_start, progress, membership_file };
-    let mut running = RunningServer::start(server, config, host, &placements, data, ServerPorts { doors, learners, http, certificates })?;
+    let data = RecoveredData { disk, recovered, preload, progress, membership_file };
+    let mut running =
+        RunningServer::start(server, config, host, &placements, data, ServerPorts { listeners, learners, http, certificates })?;
     running.run(reload, on_serving)?;
     running.stop();
     Ok(())
@@ -170,14 +171,14 @@ fn random() -> Result<u128, StartError> {
 struct RecoveredData {
     disk: Arc<FileDisk>,
     recovered: RecoveredLog,
-    head_start: Option<SnapshotPreload>,
+    preload: Option<SnapshotPreload>,
     progress: LoadProgress,
     membership_file: Option<MembershipFile>,
 }
 
 /// The bound listeners and the certificates for them.
 struct ServerPorts {
-    doors: ClientListeners,
+    listeners: ClientListeners,
     learners: Option<learners::ZkLearnerListeners>,
     http: http::HttpServer,
     certificates: Certificates,
@@ -212,8 +213,8 @@ impl RunningServer {
         data: RecoveredData,
         ports: ServerPorts,
     ) -> Result<RunningServer, StartError> {
-        let RecoveredData { disk, recovered, mut head_start, progress, membership_file } = data;
-        let ServerPorts { doors, mut learners, http, certificates: Certificates { watcher, links: credentials, .. } } = ports;
+        let RecoveredData { disk, recovered, mut preload, progress, membership_file } = data;
+        let ServerPorts { listeners, mut learners, http, certificates: Certificates { watcher, links: credentials, .. } } = ports;
         let archive = feed_archive::start(server.clone(), disk.clone())?;
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
@@ -223,7 +224,7 @@ impl RunningServer {
         let promise = recovered.promise();
         let standing = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(standing));
-        let questions = questions::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
+        let queries = admin_thread::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (up_ends, ups): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
@@ -244,19 +245,26 @@ impl RunningServer {
             waiting,
         ));
         let (config, recovered) = (Arc::new(config), Arc::new(recovered));
-        http.open(&config, questions.clone());
+        http.open(&config, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
         let mut cores = Vec::new();
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
-            let (questions, kerberos, long_reads) = (questions.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
+            let (queries, kerberos, long_reads) = (queries.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
             let archive = archive.clone();
-            let links = ShardChannels { server: server.clone(), core, commits, downs, up, questions, long_reads, archive, kerberos };
+            let links = ShardChannels { server: server.clone(), core, commits, downs, up, queries, long_reads, archive, kerberos };
             if core == placements.cores().len() {
-                let doors = learners.take().expect("the extra core exists only for learners");
+                let listeners = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
-                let seed =
-                    learners::ZkLearnerThreadArgs { ends: links, doors, first_view, boot: recovered.run(), config, progress, milestones };
+                let seed = learners::ZkLearnerThreadArgs {
+                    ends: links,
+                    listeners,
+                    first_view,
+                    boot: recovered.run(),
+                    config,
+                    progress,
+                    milestones,
+                };
                 cores.push(CoreThread::Plain(learners::spawn(seed)?));
                 continue;
             }
@@ -265,7 +273,7 @@ impl RunningServer {
                 links,
                 ends: if core == server.pipeline { ends.take() } else { None },
                 first_view,
-                head_start: if core == server.pipeline { head_start.take() } else { None },
+                preload: if core == server.pipeline { preload.take() } else { None },
                 disk: disk.clone(),
                 recovered: recovered.clone(),
                 config: config.clone(),
@@ -284,7 +292,7 @@ impl RunningServer {
             links,
             resolve_failure_logged: false,
             advertised: introduction,
-            listeners: doors,
+            listeners,
             backlog,
             cores,
             progress,

@@ -39,24 +39,24 @@ pub struct Survey {
 }
 
 /// Queries the servers at `addresses`, and then the other members that they report.
-pub fn survey(addresses: &[String], manner: &SurveyOptions) -> Survey {
-    complete(in_parallel(addresses, |address| ask(0, address.clone(), manner)), manner)
+pub fn survey(addresses: &[String], survey_options: &SurveyOptions) -> Survey {
+    complete(in_parallel(addresses, |address| ask(0, address.clone(), survey_options)), survey_options)
 }
 
 /// Queries the members that are missing from `servers`.
-pub fn complete(servers: Vec<SurveyedServer>, manner: &SurveyOptions) -> Survey {
+pub fn complete(servers: Vec<SurveyedServer>, survey_options: &SurveyOptions) -> Survey {
     let ask_peers = |reporter: &SurveyedServer| {
-        let response = four_letters(&reporter.address, &PEER_STATUS, Instant::now() + manner.patience, manner).ok()?;
+        let response = four_letters(&reporter.address, &PEER_STATUS, Instant::now() + survey_options.patience, survey_options).ok()?;
         serde_json::from_str(&response).ok()
     };
-    complete_with(servers, manner, ask_peers)
+    complete_with(servers, survey_options, ask_peers)
 }
 
 /// Adds the members that are missing from `servers`. `ask_peers` returns the status of the peers that one of `servers` is connected to, or
 /// `None` if that server cannot tell. The remaining members are queried at their client ports.
 pub(crate) fn complete_with(
     mut servers: Vec<SurveyedServer>,
-    manner: &SurveyOptions,
+    survey_options: &SurveyOptions,
     ask_peers: impl FnOnce(&SurveyedServer) -> Option<BTreeMap<u16, PeerResponse<ServerStatus>>>,
 ) -> Survey {
     let members = servers.iter().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
@@ -72,11 +72,11 @@ pub(crate) fn complete_with(
         let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
         let error = match over_link {
             Some(Some(PeerResponse::Value(status))) => {
-                let address = client_address(server, status.client_port.filter(|_| manner.tls.is_none()).unwrap_or(port));
+                let address = client_address(server, status.client_port.filter(|_| survey_options.tls.is_none()).unwrap_or(port));
                 return SurveyedServer { id, address, status: Some(status), error: None };
             }
             Some(Some(PeerResponse::Failed(error))) => error,
-            _ => match (ask(id, address.clone(), manner), server.client_address.is_some()) {
+            _ => match (ask(id, address.clone(), survey_options), server.client_address.is_some()) {
                 (seen, _) if seen.id == id && seen.status.is_some() => return seen,
                 (SurveyedServer { error: Some(error), .. }, is_listed) if over_link == Some(None) || over_link.is_none() && is_listed => {
                     error
@@ -103,19 +103,19 @@ pub fn ask_others<T: DeserializeOwned + Send>(
     own: u16,
     port: u16,
     question: &[u8],
-    manner: &SurveyOptions,
+    survey_options: &SurveyOptions,
 ) -> ServerResponses<T> {
     let others = membership::servers(membership).into_iter().filter(|server| server.id != own);
-    in_parallel(others, |server| (server.id, ask_json(&server, port, question, manner)))
+    in_parallel(others, |server| (server.id, ask_json(&server, port, question, survey_options)))
 }
 
 pub(crate) fn ask_json<T: DeserializeOwned>(
     server: &ListedServer,
     port: u16,
     question: &[u8],
-    manner: &SurveyOptions,
+    survey_options: &SurveyOptions,
 ) -> Result<T, String> {
-    let answer = four_letters(&client_address(server, port), question, Instant::now() + manner.patience, manner);
+    let answer = four_letters(&client_address(server, port), question, Instant::now() + survey_options.patience, survey_options);
     let answer = answer.map_err(|error| describe_error(&error))?;
     serde_json::from_str(&answer).map_err(|_| answer.lines().next().unwrap_or("the server does not support this command").to_owned())
 }
@@ -148,8 +148,8 @@ pub fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
 }
 
-fn ask(id: u16, address: String, manner: &SurveyOptions) -> SurveyedServer {
-    let answer = status(&address, manner);
+fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> SurveyedServer {
+    let answer = status(&address, survey_options);
     let (status, error) = match answer {
         Ok(status) => (Some(status), None),
         Err(error) => (None, Some(describe_error(&error))),
@@ -171,26 +171,26 @@ pub fn describe_error(error: &io::Error) -> String {
 }
 
 #[doc(hidden)]
-pub fn status(address: &str, manner: &SurveyOptions) -> io::Result<ServerStatus> {
-    let deadline = Instant::now() + manner.patience;
-    let own = four_letters(address, b"stts", deadline, manner)?;
+pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
+    let deadline = Instant::now() + survey_options.patience;
+    let own = four_letters(address, b"stts", deadline, survey_options)?;
     if let Ok(status) = serde_json::from_str(&own) {
         return Ok(status);
     }
-    let theirs = four_letters(address, b"srvr", deadline, manner)?;
+    let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
     ServerStatus::of_srvr(&theirs)
         .ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("the server closed the connection").to_owned()))
 }
 
 /// Sends a four-letter command with its argument. The response is empty if the server does not know the command.
-pub fn four_letters(address: &str, question: &[u8], deadline: Instant, manner: &SurveyOptions) -> io::Result<String> {
+pub fn four_letters(address: &str, question: &[u8], deadline: Instant, survey_options: &SurveyOptions) -> io::Result<String> {
     let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
     let mut stream = connect(&full, left()?)?;
     stream.set_write_timeout(Some(left()?))?;
     stream.set_read_timeout(Some(left()?))?;
-    let Some(config) = &manner.tls else { return exchange(&mut stream, question) };
+    let Some(config) = &survey_options.tls else { return exchange(&mut stream, question) };
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     exchange(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)

@@ -64,8 +64,8 @@ struct Misbehaviours {
 }
 
 impl Misbehaviours {
-    fn roll(focus: WorkloadFocus, dice: &mut SimRng) -> Misbehaviours {
-        let mut bad = || dice.chance(25);
+    fn roll(focus: WorkloadFocus, rng: &mut SimRng) -> Misbehaviours {
+        let mut bad = || rng.chance(25);
         let manners = Misbehaviours {
             falls_silent: bad(),
             stops_reading: bad(),
@@ -107,7 +107,7 @@ pub struct SimClient {
     /// Directs some of its writes at the subtree with the quota.
     pub(crate) tests_quota: bool,
     id: u64,
-    dice: SimRng,
+    rng: SimRng,
     manners: Misbehaviours,
     /// Reconnects at once when its connection breaks.
     eager: bool,
@@ -148,23 +148,23 @@ pub struct SimClient {
 
 impl SimClient {
     /// Creates a client with a random behaviour and workload. `id` must be unique.
-    pub fn new(id: u64, focus: WorkloadFocus, linearizable_reads: bool, dice: &mut SimRng) -> SimClient {
-        let mut dice = SimRng::new(dice.roll() ^ id);
+    pub fn new(id: u64, focus: WorkloadFocus, linearizable_reads: bool, rng: &mut SimRng) -> SimClient {
+        let mut rng = SimRng::new(rng.roll() ^ id);
         let restores = focus == WorkloadFocus::Restores && id == 0;
         SimClient {
             outgoing: Vec::new(),
             tally: SimClientStats::default(),
-            swarm: RequestMix::roll(focus, id, &mut dice),
+            swarm: RequestMix::roll(focus, id, &mut rng),
             is_patient: false,
             must_write: false,
             tests_quota: false,
             id,
-            manners: Misbehaviours::roll(focus, &mut dice),
+            manners: Misbehaviours::roll(focus, &mut rng),
             linearizable_reads,
             eager: focus == WorkloadFocus::Registers,
             only_reads: focus == WorkloadFocus::Registers && id % 2 == 1,
-            recipe: (focus == WorkloadFocus::Recipes).then(|| Recipe::roll(id, &mut dice)),
-            dice,
+            recipe: (focus == WorkloadFocus::Recipes).then(|| Recipe::roll(id, &mut rng)),
+            rng,
             session: 0,
             borrowed: false,
             password: [0; 16],
@@ -246,21 +246,21 @@ impl SimClient {
     /// Sends the handshake on a new connection. Returns the checker's id for it.
     pub fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
         assert!(self.link.is_none(), "one connection at a time");
-        if self.manners.stays_away && self.dice.chance(20) {
+        if self.manners.stays_away && self.rng.chance(20) {
             self.forget_session(checker);
         }
         if self.borrowed && !self.manners.takes_over {
             // Keeps two well-behaved clients from competing for a session forever.
             self.forget_session(checker);
         }
-        if self.manners.takes_over && self.dice.chance(30) {
+        if self.manners.takes_over && self.rng.chance(30) {
             self.take_over(checker);
         }
-        self.lied = self.session != 0 && self.manners.lies && self.dice.chance(30);
+        self.lied = self.session != 0 && self.manners.lies && self.rng.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
-        let timeout_ms = if self.is_patient { 60_000 } else { *self.dice.pick(&[4000, 4000, 2500, 100, 60_000]) };
-        let read_only = *self.dice.pick(&[None, Some(false), Some(!self.must_write)]);
+        let timeout_ms = if self.is_patient { 60_000 } else { *self.rng.pick(&[4000, 4000, 2500, 100, 60_000]) };
+        let read_only = *self.rng.pick(&[None, Some(false), Some(!self.must_write)]);
         let request = ConnectRequest {
             protocol_version: 0,
             last_zxid_seen: self.last_zxid.into(),
@@ -284,7 +284,7 @@ impl SimClient {
     }
 
     fn take_over(&mut self, checker: &mut ClientChecker) {
-        if let Some((session, password)) = checker.some_session(self.dice.roll())
+        if let Some((session, password)) = checker.some_session(self.rng.roll())
             && session != self.session
         {
             self.forget_session(checker);
@@ -321,24 +321,24 @@ impl SimClient {
         self.stash.clear();
         let away_ms = if self.eager {
             10
-        } else if self.manners.stays_away && self.dice.chance(20) {
+        } else if self.manners.stays_away && self.rng.chance(20) {
             self.timeout_ms * 2
         } else {
             self.timeout_ms / 10
         };
-        self.next_connect_ms = now_ms + self.dice.below(away_ms as usize + 1) as u64;
+        self.next_connect_ms = now_ms + self.rng.below(away_ms as usize + 1) as u64;
     }
 
     /// Sends one random request, if the client's state allows it.
-    pub fn act(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
+    pub fn act(&mut self, rng: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
             return;
         }
-        if self.manners.falls_silent && dice.chance(1) {
+        if self.manners.falls_silent && rng.chance(1) {
             self.silent_until_ms = now_ms + self.timeout_ms * 2;
         }
-        if self.manners.stops_reading && dice.chance(2) {
-            self.deaf_until_ms = now_ms + dice.below(self.timeout_ms as usize) as u64;
+        if self.manners.stops_reading && rng.chance(2) {
+            self.deaf_until_ms = now_ms + rng.below(self.timeout_ms as usize) as u64;
         }
         if let Some(recipe) = &mut self.recipe {
             if let Some(ask) = recipe.next(&mut checker.recipes) {
@@ -346,13 +346,13 @@ impl SimClient {
             }
             return;
         }
-        if self.tests_quota && dice.chance(40) {
-            return self.ask(crate::model::quota::write(dice), None, checker, now_ms);
+        if self.tests_quota && rng.chance(40) {
+            return self.ask(crate::model::quota::write(rng), None, checker, now_ms);
         }
-        let class = self.swarm.pick(dice);
-        match self.swarm.ask(class, dice, &self.recent) {
+        let class = self.swarm.pick(rng);
+        match self.swarm.ask(class, rng, &self.recent) {
             Some(ask) => self.ask(ask, None, checker, now_ms),
-            None => self.use_register(dice, checker, now_ms),
+            None => self.use_register(rng, checker, now_ms),
         }
     }
 
@@ -384,12 +384,12 @@ impl SimClient {
     }
 
     /// Sends one operation on the current register.
-    fn use_register(&mut self, dice: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
+    fn use_register(&mut self, rng: &mut SimRng, checker: &mut ClientChecker, now_ms: u64) {
         let path = checker.registers.path();
         self.values += 1;
         let value = self.id << 32 | self.values;
         let data = Some(value.to_be_bytes().to_vec());
-        match if self.only_reads { 9 } else { dice.below(10) } {
+        match if self.only_reads { 9 } else { rng.below(10) } {
             0..2 => {
                 let token = checker.registers.call(RegisterCall::Create(value));
                 let acl = vec![falconer_wire::record::Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
@@ -426,7 +426,7 @@ impl SimClient {
         if !self.attached || now_ms < self.silent_until_ms {
             return;
         }
-        if self.dice.chance(50) {
+        if self.rng.chance(50) {
             self.outgoing.append(&mut self.stash);
         }
         if !self.closing && now_ms >= self.last_sent_ms + self.timeout_ms / 3 {
@@ -446,8 +446,8 @@ impl SimClient {
         let start = self.outgoing.len();
         ask.encode_frame(xid, &mut self.outgoing);
         let len = self.outgoing.len() - start;
-        if self.manners.halves_frames && self.dice.chance(5) {
-            self.stash = self.outgoing.split_off(start + self.dice.below(len));
+        if self.manners.halves_frames && self.rng.chance(5) {
+            self.stash = self.outgoing.split_off(start + self.rng.below(len));
         }
         self.closing = matches!(ask, SimRequest::CloseSession);
         if let SimRequest::Auth { credentials } = &ask {
@@ -543,7 +543,7 @@ impl SimClient {
     fn learn(&mut self, ask: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
         self.beliefs.learn(ask, err);
         if let Some(recipe) = &mut self.recipe {
-            checker.follow_recipe(recipe, (self.session, ask, err, record), &mut self.dice);
+            checker.follow_recipe(recipe, (self.session, ask, err, record), &mut self.rng);
         }
         match ask {
             SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),

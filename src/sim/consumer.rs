@@ -50,7 +50,7 @@ pub(crate) struct SimConsumer {
     interest: Interest,
     credentials: &'static [u8],
     role: Role,
-    dice: SimRng,
+    rng: SimRng,
     session: (i64, [u8; 16]),
     is_welcomed: bool,
     heard_ms: u64,
@@ -67,17 +67,17 @@ pub(crate) struct SimConsumer {
 }
 
 impl SimConsumer {
-    pub fn new(is_watcher: bool, checker: &ClientChecker, mut dice: SimRng) -> SimConsumer {
-        let credentials = *dice.pick(&[&b"bob:secret"[..], b"eve:x", SUPER]);
+    pub fn new(is_watcher: bool, checker: &ClientChecker, mut rng: SimRng) -> SimConsumer {
+        let credentials = *rng.pick(&[&b"bob:secret"[..], b"eve:x", SUPER]);
         // A watcher's live events would include a staged backup, which a replay omits.
-        let path = *dice.pick(if is_watcher { &["/a", "/b", "/e"][..] } else { &["/", "/", "/", "/a", "/b"] });
-        let interest = Interest { path, is_recursive: dice.chance(85), ids: checker.identities(credentials) };
+        let path = *rng.pick(if is_watcher { &["/a", "/b", "/e"][..] } else { &["/", "/", "/", "/a", "/b"] });
+        let interest = Interest { path, is_recursive: rng.chance(85), ids: checker.identities(credentials) };
         let feed = FeedState { position: None, progress: None, requested: None, consumed: None };
         SimConsumer {
             interest,
             credentials,
             role: if is_watcher { Role::Watcher(None) } else { Role::Feed(feed) },
-            dice,
+            rng,
             session: (0, [0; 16]),
             is_welcomed: false,
             heard_ms: 0,
@@ -117,7 +117,7 @@ impl SimConsumer {
     /// Sends whatever is due, or drops the connection.
     pub fn act(&mut self, checker: &ClientChecker, now_ms: u64) {
         let drops_in = if self.is_watcher() { 400 } else { 60 };
-        self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3 || !self.behaves && self.dice.below(drops_in) == 0;
+        self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3 || !self.behaves && self.rng.below(drops_in) == 0;
         if self.is_gone || !self.is_welcomed {
             return;
         }
@@ -129,8 +129,8 @@ impl SimConsumer {
         if feed.progress.is_none() && feed.requested.is_none() {
             return self.start_feed(checker);
         }
-        if !self.behaves && self.dice.chance(2) {
-            self.busy_until_ms = now_ms + self.dice.below(600) as u64;
+        if !self.behaves && self.rng.chance(2) {
+            self.busy_until_ms = now_ms + self.rng.below(600) as u64;
         }
         if let Some(consumed) = feed.consumed.as_mut().filter(|consumed| **consumed > 0 && (self.behaves || now_ms >= self.busy_until_ms)) {
             let bytes = std::mem::take(consumed) + if self.behaves { 1 << 20 } else { 0 };
@@ -141,7 +141,7 @@ impl SimConsumer {
     fn start_feed(&mut self, checker: &ClientChecker) {
         let Role::Feed(feed) = &mut self.role else { return };
         let at_least = checker.acknowledged();
-        let (start, progress) = match (feed.position, self.dice.below(if self.behaves { 60 } else { 100 })) {
+        let (start, progress) = match (feed.position, self.rng.below(if self.behaves { 60 } else { 100 })) {
             (None, 0..40) => (FeedStart::Snapshot, FeedProgress::Snapshot { at_least, nodes: 0 }),
             (None, 40..70) => (FeedStart::Now, FeedProgress::Now { at_least }),
             (None, _) => (FeedStart::Zxid(Zxid::ZERO), FeedProgress::After(Zxid::ZERO)),
@@ -153,7 +153,7 @@ impl SimConsumer {
             (Some(_), 95..) => (FeedStart::Snapshot, FeedProgress::Snapshot { at_least, nodes: 0 }),
             (Some(position), _) => (FeedStart::Position(position), FeedProgress::After(position.zxid)),
         };
-        let credit_bytes = *self.dice.pick(&[0, 1, 300, 5000]);
+        let credit_bytes = *self.rng.pick(&[0, 1, 300, 5000]);
         (feed.requested, feed.consumed) = (Some(progress), (credit_bytes > 0).then_some(0));
         let Interest { path, is_recursive: recursive, .. } = self.interest;
         FeedRequest::Start(FeedParams { path, recursive, start, credit_bytes, progress_ms: 100 }).encode_frame(START, &mut self.outgoing);
@@ -161,7 +161,7 @@ impl SimConsumer {
 
     /// Handles one frame, without its length prefix.
     pub fn receive(&mut self, frame: &[u8], checker: &ClientChecker, context: ConsumerContext) {
-        self.is_gone |= !self.behaves && self.dice.below(300) == 0;
+        self.is_gone |= !self.behaves && self.rng.below(300) == 0;
         if self.is_gone {
             return;
         }
@@ -183,7 +183,7 @@ impl SimConsumer {
                 let progress = feed.progress.as_mut().expect("K3: a message arrives outside a feed");
                 checker.feed_message(&self.interest, progress, &message, context.may_be_unavailable);
                 feed.consumed = feed.consumed.map(|consumed| consumed + frame.len() as u32);
-                self.received += feed.on_message(&message, &mut self.dice, (self.behaves, &mut self.is_gone));
+                self.received += feed.on_message(&message, &mut self.rng, (self.behaves, &mut self.is_gone));
             }
             (Role::Watcher(progress), ADD_WATCH) => {
                 *progress = Some(WatchProgress { since: header.zxid.into(), received: 0, next: Some(0) })
@@ -249,20 +249,20 @@ impl SimConsumer {
 
 impl FeedState {
     /// Stores the position after a message, or fails after one of its groups. Returns the number of changes.
-    fn on_message(&mut self, message: &FeedMessage<'_>, dice: &mut SimRng, (behaves, is_gone): (bool, &mut bool)) -> u64 {
+    fn on_message(&mut self, message: &FeedMessage<'_>, rng: &mut SimRng, (behaves, is_gone): (bool, &mut bool)) -> u64 {
         match message {
             FeedMessage::Snapshot { nodes, .. } => {
                 self.position = None;
                 nodes.len() as u64
             }
             FeedMessage::Changes { position, groups } => {
-                *is_gone = !behaves && groups.len() > 1 && dice.chance(10);
-                self.position = Some(if *is_gone { dice.pick(groups).position } else { *position });
+                *is_gone = !behaves && groups.len() > 1 && rng.chance(10);
+                self.position = Some(if *is_gone { rng.pick(groups).position } else { *position });
                 groups.iter().map(|group| group.changes.len() as u64).sum()
             }
             FeedMessage::Error(error) => {
                 // Another server may still have the history, so a consumer sometimes tries again.
-                let retries = !behaves && matches!(error, FeedError::TooOld { .. } | FeedError::Unavailable) && dice.chance(50);
+                let retries = !behaves && matches!(error, FeedError::TooOld { .. } | FeedError::Unavailable) && rng.chance(50);
                 if self.progress.take() != Some(FeedProgress::Forged) && !retries {
                     self.position = None;
                 }

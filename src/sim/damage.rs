@@ -38,16 +38,16 @@ pub fn rot_snapshot(disk: &SimDisk, pick: u32) -> bool {
 }
 
 fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
-    let mut dice = SimRng::new(u64::from(pick));
+    let mut rng = SimRng::new(u64::from(pick));
     if blocks.is_empty() {
         return false;
     }
-    let (name, offset) = dice.pick(blocks);
+    let (name, offset) = rng.pick(blocks);
     let len = (disk.contents(name).len() as u64 - offset).min(BLOCK_BYTES as u64) as usize;
     // Much of a block is often padding, where a flipped bit must be harmless too.
-    let most = *dice.clone().pick(&[len, len, 600.min(len), 100.min(len)]);
-    for _ in 0..1 + dice.below(3) {
-        disk.flip(name, offset + dice.below(most) as u64, 1 << dice.below(8));
+    let most = *rng.clone().pick(&[len, len, 600.min(len), 100.min(len)]);
+    for _ in 0..1 + rng.below(3) {
+        disk.flip(name, offset + rng.below(most) as u64, 1 << rng.below(8));
     }
     true
 }
@@ -55,15 +55,15 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
 /// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it was written after the target, because a
 /// later write to the target would have overwritten it.
 pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
-    let mut dice = SimRng::new(u64::from(pick));
+    let mut rng = SimRng::new(u64::from(pick));
     let blocks: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| name.starts_with("log.")).collect();
     if blocks.len() < 2 {
         return false;
     }
-    let ((from, from_at), (to, to_at)) = (dice.pick(&blocks).clone(), dice.pick(&blocks).clone());
+    let ((from, from_at), (to, to_at)) = (rng.pick(&blocks).clone(), rng.pick(&blocks).clone());
     let block = disk.contents(&from)[from_at as usize..from_at as usize + BLOCK_BYTES].to_vec();
     disk.overwrite(&to, to_at, &block);
-    if dice.chance(50) && disk.written(&from, from_at) > disk.written(&to, to_at) {
+    if rng.chance(50) && disk.written(&from, from_at) > disk.written(&to, to_at) {
         disk.zero(&from, from_at, BLOCK_BYTES as u64);
     }
     true

@@ -20,14 +20,14 @@ fn spine(level: usize) -> String {
 }
 
 /// Returns a request that extends the spine or adds a leaf. `step` counts the client's earlier ones.
-pub(crate) fn grow(step: usize, dice: &mut SimRng) -> SimRequest {
+pub(crate) fn grow(step: usize, rng: &mut SimRng) -> SimRequest {
     let (path, mode) = if step.is_multiple_of(2) {
         (spine(step / 2 % LEVELS), CreateMode::Persistent)
     } else {
-        let level = if dice.chance(60) { 0 } else { dice.below(LEVELS) };
-        (format!("{}/{LEAF}{}", spine(level), "n".repeat(*dice.pick(&[0, 0, 9, 239, 240, 700]))), CreateMode::PersistentSequential)
+        let level = if rng.chance(60) { 0 } else { rng.below(LEVELS) };
+        (format!("{}/{LEAF}{}", spine(level), "n".repeat(*rng.pick(&[0, 0, 9, 239, 240, 700]))), CreateMode::PersistentSequential)
     };
-    SimRequest::Create { op: opcode::CREATE, path, data: Some(dice.roll().to_be_bytes().to_vec()), acl: open(), mode, ttl_ms: 0 }
+    SimRequest::Create { op: opcode::CREATE, path, data: Some(rng.roll().to_be_bytes().to_vec()), acl: open(), mode, ttl_ms: 0 }
 }
 
 /// Returns the path of the leaf that `pick` selects, if there is any.

@@ -257,8 +257,8 @@ mod tests {
             positions: vec![LogPosition { zxid: Zxid::new(3, 4), chain: 5 }],
             ..ProtocolFacts::default()
         };
-        let mut dice = SimRng::new(1);
-        let frames: Vec<Vec<u8>> = (0..2000).map(|_| invent(&known, &mut |n| dice.below(n))).collect();
+        let mut rng = SimRng::new(1);
+        let frames: Vec<Vec<u8>> = (0..2000).map(|_| invent(&known, &mut |n| rng.below(n))).collect();
         let whole = |frame: &&Vec<u8>| frame_len(frame) == Ok(Some(frame.len())) && PeerMessage::decode(&frame[4..]).is_ok();
         assert!(frames.iter().filter(whole).count() > 1500);
     }

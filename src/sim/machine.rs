@@ -20,10 +20,10 @@ pub struct MachineClock {
 }
 
 impl MachineClock {
-    fn roll(drift_ppm: u32, dice: &mut SimRng) -> MachineClock {
-        let ppm = dice.below(2 * drift_ppm as usize + 1) as i64 - i64::from(drift_ppm);
-        let wrong_ms = if drift_ppm > 0 { dice.below(4000) as i64 - 2000 } else { 0 };
-        MachineClock { started_ms: dice.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
+    fn roll(drift_ppm: u32, rng: &mut SimRng) -> MachineClock {
+        let ppm = rng.below(2 * drift_ppm as usize + 1) as i64 - i64::from(drift_ppm);
+        let wrong_ms = if drift_ppm > 0 { rng.below(4000) as i64 - 2000 } else { 0 };
+        MachineClock { started_ms: rng.below(100_000) as u64, ppm, wall_ms: WALL_MS + wrong_ms }
     }
 
     /// Returns the monotonic clock's value at simulated time `now_us`.
@@ -82,10 +82,10 @@ pub struct SimMachine {
 }
 
 impl SimMachine {
-    pub fn new(disk: SimDisk, drift_ppm: u32, dice: &mut SimRng) -> SimMachine {
+    pub fn new(disk: SimDisk, drift_ppm: u32, rng: &mut SimRng) -> SimMachine {
         SimMachine {
             disk: Rc::new(disk),
-            clock: MachineClock::roll(drift_ppm, dice),
+            clock: MachineClock::roll(drift_ppm, rng),
             process: None,
             reads: version::NEWEST,
             paused_until_us: 0,

@@ -99,14 +99,14 @@ impl SimNetwork {
     }
 
     /// Sends bytes and returns their arrival time, or `None` if there is no connection.
-    pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, dice: &mut SimRng) -> Option<u64> {
+    pub fn send(&mut self, from: u16, to: u16, bytes: &[u8], now_us: u64, rng: &mut SimRng) -> Option<u64> {
         let open_us = self.open_us(from, to, now_us);
         let pipe = self.pipes.get_mut(&(from, to))?;
-        let tail_us = if dice.chance(2) { dice.below(30_000) as u64 } else { 0 };
-        let delay_us = 50 + dice.below(400) as u64 + if self.calm { 0 } else { tail_us };
+        let tail_us = if rng.chance(2) { rng.below(30_000) as u64 } else { 0 };
+        let delay_us = 50 + rng.below(400) as u64 + if self.calm { 0 } else { tail_us };
         let at_us = (open_us + delay_us).max(pipe.last_us);
         pipe.last_us = at_us;
-        let split = if dice.chance(5) { dice.below(bytes.len() + 1) } else { 0 };
+        let split = if rng.chance(5) { rng.below(bytes.len() + 1) } else { 0 };
         let pieces = [&bytes[..split], &bytes[split..]];
         pieces.into_iter().filter(|piece| !piece.is_empty()).for_each(|piece| pipe.queue.push_back((at_us, piece.to_vec())));
         Some(at_us)

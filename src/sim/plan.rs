@@ -202,19 +202,19 @@ const KINDS: usize = 21;
 impl SimPlan {
     /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most bugs.
     pub fn of_seed(seed: u64) -> SimPlan {
-        let mut dice = SimRng::new(seed ^ 0xfa17);
-        let voters = *dice.pick(&[1, 3, 3, 3, 3, 3, 5]);
-        let observers = if voters > 1 && dice.chance(25) { 1 } else { 0 };
-        let duration_ms = 1500 + dice.below(5000) as u64;
+        let mut rng = SimRng::new(seed ^ 0xfa17);
+        let voters = *rng.pick(&[1, 3, 3, 3, 3, 3, 5]);
+        let observers = if voters > 1 && rng.chance(25) { 1 } else { 0 };
+        let duration_ms = 1500 + rng.below(5000) as u64;
         let mut plan = SimPlan {
             seed,
-            story: Scenario::roll(seed, &mut dice).filter(|_| voters > 1),
+            story: Scenario::roll(seed, &mut rng).filter(|_| voters > 1),
             voters,
             observers,
-            shards: 1 + dice.below(2),
-            clients: 1 + dice.below(5),
+            shards: 1 + rng.below(2),
+            clients: 1 + rng.below(5),
             consumers: if seed % 10 == 7 && seed > 10 { 4 } else { 0 },
-            focus: match dice.below(100) {
+            focus: match rng.below(100) {
                 0..15 => WorkloadFocus::Recipes,
                 15..25 => WorkloadFocus::Permissions,
                 25..30 => WorkloadFocus::Restores,
@@ -222,18 +222,18 @@ impl SimPlan {
             },
             duration_ms,
             events_max: 50_000,
-            election_timeout_ms: *dice.pick(&[60, 120, 300]),
-            counter_max: if dice.chance(10) { 20 + dice.below(200) as u32 } else { u32::MAX - (1 << 20) },
-            snapshot_txns: *dice.pick(&[15, 60, 100_000]),
-            drift_ppm: *dice.pick(&[0, 200, 1000, 20_000]),
-            tight: dice.chance(25),
+            election_timeout_ms: *rng.pick(&[60, 120, 300]),
+            counter_max: if rng.chance(10) { 20 + rng.below(200) as u32 } else { u32::MAX - (1 << 20) },
+            snapshot_txns: *rng.pick(&[15, 60, 100_000]),
+            drift_ppm: *rng.pick(&[0, 200, 1000, 20_000]),
+            tight: rng.chance(25),
             small_writes: false,
             offloads: SimRng::new(seed ^ 0x0ff1).chance(15),
             linearizable_reads: false,
             local_sessions: false,
             relays: false,
-            reconfigures: voters > 1 && dice.chance(30),
-            founded: voters > 1 && dice.chance(20),
+            reconfigures: voters > 1 && rng.chance(30),
+            founded: voters > 1 && rng.chance(20),
             upgrades: false,
             spares: 0,
             wildcards: false,
@@ -245,23 +245,23 @@ impl SimPlan {
             faults: Vec::new(),
         };
         if plan.reconfigures {
-            plan.observers += dice.below(3) as u16;
+            plan.observers += rng.below(3) as u16;
         }
-        let mut relay_dice = SimRng::new(seed ^ 0x4e1a);
-        if voters > 1 && relay_dice.chance(25) {
+        let mut relay_rng = SimRng::new(seed ^ 0x4e1a);
+        if voters > 1 && relay_rng.chance(25) {
             plan.relays = true;
-            plan.observers = plan.observers.max(1 + relay_dice.below(3) as u16);
+            plan.observers = plan.observers.max(1 + relay_rng.below(3) as u16);
         }
         match plan.story {
-            Some(story) => story.apply_to(&mut plan, &mut dice),
-            None => plan.roll_faults(&mut dice),
+            Some(story) => story.apply_to(&mut plan, &mut rng),
+            None => plan.roll_faults(&mut rng),
         }
         plan.faults.sort_by_key(|(at_ms, _)| *at_ms);
         // A faulty observer must not be promoted to a voter.
         plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
         let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. }));
-        plan.linearizable_reads = dice.chance(20) && !refuses;
+        plan.linearizable_reads = rng.chance(20) && !refuses;
         // A separate generator keeps the seeds that detect known bugs valid.
         plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));
         // Observers trust their relay, so a faulty observer must not be one.
@@ -277,9 +277,9 @@ impl SimPlan {
         // A server whose log is under repair reports no position, so the others might wait for it forever.
         plan.rollback_protection |= SimRng::new(seed ^ 0x9a7a).chance(10) && !plan.faults.iter().any(|(_, fault)| fault.damages());
         plan.roll_shortages(&mut SimRng::new(seed ^ 0x5407));
-        let mut scrub_dice = SimRng::new(seed ^ 0x5c2b);
-        plan.scrubs |= scrub_dice.chance(30);
-        if plan.scrubs && plan.focus == WorkloadFocus::Everything && scrub_dice.chance(30) {
+        let mut scrub_rng = SimRng::new(seed ^ 0x5c2b);
+        plan.scrubs |= scrub_rng.chance(30);
+        if plan.scrubs && plan.focus == WorkloadFocus::Everything && scrub_rng.chance(30) {
             plan.focus = WorkloadFocus::LargeTree;
         }
         // Consumers would see the quota's usage, which changes without a transaction.
@@ -300,25 +300,25 @@ impl SimPlan {
         self.faults.iter().find_map(|(_, fault)| if let SimFault::EditList { list, .. } = fault { Some(*list) } else { None })
     }
 
-    fn roll_faults(&mut self, dice: &mut SimRng) {
-        let every_ms = *dice.pick(&[30, 100, 300, 1000]);
-        let kinds: Vec<usize> = (0..KINDS).filter(|_| dice.chance(50)).collect();
-        let mut at_ms = 100 + dice.below(600) as u64;
+    fn roll_faults(&mut self, rng: &mut SimRng) {
+        let every_ms = *rng.pick(&[30, 100, 300, 1000]);
+        let kinds: Vec<usize> = (0..KINDS).filter(|_| rng.chance(50)).collect();
+        let mut at_ms = 100 + rng.below(600) as u64;
         while at_ms < self.duration_ms && !kinds.is_empty() {
-            let kind = *dice.pick(&kinds);
-            let fault = self.roll_fault(kind, dice);
+            let kind = *rng.pick(&kinds);
+            let fault = self.roll_fault(kind, rng);
             if !fault.damages() || self.voters > 2 {
                 self.faults.push((at_ms, fault));
             }
-            at_ms += 1 + dice.below(2 * every_ms) as u64;
+            at_ms += 1 + rng.below(2 * every_ms) as u64;
         }
     }
 
     /// Turns some kills into graceful stops.
-    fn stop_in_order(&mut self, dice: &mut SimRng) {
+    fn stop_in_order(&mut self, rng: &mut SimRng) {
         for (_, fault) in &mut self.faults {
             if let SimFault::Kill { server, down_ms } = *fault
-                && dice.chance(30)
+                && rng.chance(30)
             {
                 *fault = SimFault::Stop { server, down_ms };
             }
@@ -326,10 +326,10 @@ impl SimPlan {
     }
 
     /// Turns some full disks into shortages, under which overwrites fail too.
-    fn roll_shortages(&mut self, dice: &mut SimRng) {
+    fn roll_shortages(&mut self, rng: &mut SimRng) {
         for (_, fault) in &mut self.faults {
             if let SimFault::DiskFull { server, for_ms } = *fault
-                && dice.chance(40)
+                && rng.chance(40)
             {
                 *fault = SimFault::Shortage { server, for_ms };
             }
@@ -337,11 +337,11 @@ impl SimPlan {
     }
 
     /// Adds a rolling upgrade to some runs.
-    fn roll_upgrades(&mut self, dice: &mut SimRng) {
-        self.upgrades = dice.chance(15);
+    fn roll_upgrades(&mut self, rng: &mut SimRng) {
+        self.upgrades = rng.chance(15);
         if self.upgrades {
             for server in 1..=self.servers() {
-                let (at_ms, down_ms) = (dice.below(self.duration_ms as usize) as u64, *dice.pick(&[1, 50, 400]));
+                let (at_ms, down_ms) = (rng.below(self.duration_ms as usize) as u64, *rng.pick(&[1, 50, 400]));
                 self.faults.push((at_ms, SimFault::Upgrade { server, down_ms }));
             }
             self.faults.sort_by_key(|(at_ms, _)| *at_ms);
@@ -349,16 +349,16 @@ impl SimPlan {
     }
 
     /// Returns a random server id, or 0 for the leader.
-    fn roll_server(&self, dice: &mut SimRng) -> u16 {
-        if dice.chance(20) { 0 } else { 1 + dice.below(usize::from(self.servers())) as u16 }
+    fn roll_server(&self, rng: &mut SimRng) -> u16 {
+        if rng.chance(20) { 0 } else { 1 + rng.below(usize::from(self.servers())) as u16 }
     }
 
-    fn roll_fault(&self, kind: usize, dice: &mut SimRng) -> SimFault {
-        let (server, other) = (self.roll_server(dice), self.roll_server(dice));
-        let voter = 1 + dice.below(usize::from(self.voters)) as u16;
-        let down_ms = *dice.pick(&[1, 20, 100, 400, 1500]);
-        let for_ms = *dice.pick(&[10, 60, 150, 400, 1200]);
-        let pick = dice.roll() as u32;
+    fn roll_fault(&self, kind: usize, rng: &mut SimRng) -> SimFault {
+        let (server, other) = (self.roll_server(rng), self.roll_server(rng));
+        let voter = 1 + rng.below(usize::from(self.voters)) as u16;
+        let down_ms = *rng.pick(&[1, 20, 100, 400, 1500]);
+        let for_ms = *rng.pick(&[10, 60, 150, 400, 1200]);
+        let pick = rng.roll() as u32;
         match kind {
             0 => SimFault::Kill { server, down_ms },
             1 => SimFault::PowerCut { server, down_ms },
@@ -367,21 +367,21 @@ impl SimPlan {
             4 => SimFault::Reset { a: server, b: other },
             5 => SimFault::Cut { from: server, to: other, for_ms },
             6 => SimFault::Isolate { server, for_ms },
-            7 => SimFault::SlowDisk { server, factor: *dice.pick(&[10, 100, 1000]), for_ms },
-            8 => SimFault::DiskError { server, job: dice.chance(30) },
-            9 if dice.chance(60) => SimFault::Replace { server: voter, down_ms },
-            9 if dice.chance(20) => SimFault::Wipe { server: voter, down_ms },
+            7 => SimFault::SlowDisk { server, factor: *rng.pick(&[10, 100, 1000]), for_ms },
+            8 => SimFault::DiskError { server, job: rng.chance(30) },
+            9 if rng.chance(60) => SimFault::Replace { server: voter, down_ms },
+            9 if rng.chance(20) => SimFault::Wipe { server: voter, down_ms },
             10 => SimFault::Mute { server, for_ms },
             11 => SimFault::Deafen { server, for_ms },
-            12 if dice.chance(30) => SimFault::Usurp { for_ms: 3 * for_ms },
-            13 if dice.chance(60) => SimFault::DiskFull { server, for_ms: 2 * for_ms },
-            14 if dice.chance(20) => SimFault::Rot { server: voter, pick },
-            15 if dice.chance(20) => SimFault::Misdirect { server: voter, pick },
+            12 if rng.chance(30) => SimFault::Usurp { for_ms: 3 * for_ms },
+            13 if rng.chance(60) => SimFault::DiskFull { server, for_ms: 2 * for_ms },
+            14 if rng.chance(20) => SimFault::Rot { server: voter, pick },
+            15 if rng.chance(20) => SimFault::Misdirect { server: voter, pick },
             16 => SimFault::Interrupt { for_ms: 2 * for_ms },
-            17 => SimFault::ClockStep { server, by_ms: *dice.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]) },
-            18 => SimFault::BadStart { server, down_ms, read: dice.below(60) as u64 },
+            17 => SimFault::ClockStep { server, by_ms: *rng.pick(&[-3_600_000, -500, -3, 3, 500, 3_600_000]) },
+            18 => SimFault::BadStart { server, down_ms, read: rng.below(60) as u64 },
             19 if self.observers > 0 => SimFault::Lie { server: self.servers(), for_ms: 2 * for_ms },
-            _ => SimFault::Client { client: dice.below(self.clients) },
+            _ => SimFault::Client { client: rng.below(self.clients) },
         }
     }
 }

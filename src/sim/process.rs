@@ -541,19 +541,19 @@ fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
 
 /// Enables the apply stage on one server in three, and the group-commit window on one in five.
 fn tune(pipeline: &mut Pipeline, settings: &ProcessSettings) {
-    let mut dice = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
-    if dice.chance(33) {
-        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + dice.below(400), backlog_bytes_max: 4 << 10 });
+    let mut rng = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
+    if rng.chance(33) {
+        pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + rng.below(400), backlog_bytes_max: 4 << 10 });
     }
-    if dice.chance(20) {
+    if rng.chance(20) {
         pipeline.set_commit_window(1000);
     }
 }
 
 /// Most servers have a very small buffer, so that consumers often read from the archive.
 fn feed_config(settings: &ProcessSettings) -> FeedConfig {
-    let mut dice = SimRng::new(settings.seed ^ 0xfeed);
-    FeedConfig { buffer_bytes: *dice.pick(&[0, 4 << 10, 32 << 10, 16 << 20]), always_buffer: settings.has_consumers && dice.chance(60) }
+    let mut rng = SimRng::new(settings.seed ^ 0xfeed);
+    FeedConfig { buffer_bytes: *rng.pick(&[0, 4 << 10, 32 << 10, 16 << 20]), always_buffer: settings.has_consumers && rng.chance(60) }
 }
 
 fn log_config(settings: &ProcessSettings) -> LogConfig {

@@ -99,9 +99,9 @@ fn names(record: &[u8]) -> Vec<String> {
 }
 
 impl Recipe {
-    pub fn roll(client: u64, dice: &mut SimRng) -> Recipe {
-        let kind = match dice.below(6) {
-            0 | 1 => RecipeKind::Lock { path: "/lock", keeps: 1 + dice.below(6) },
+    pub fn roll(client: u64, rng: &mut SimRng) -> Recipe {
+        let kind = match rng.below(6) {
+            0 | 1 => RecipeKind::Lock { path: "/lock", keeps: 1 + rng.below(6) },
             2 => RecipeKind::Lock { path: "/election", keeps: 1000 },
             3 => RecipeKind::Producer,
             4 => RecipeKind::Consumer,
@@ -157,7 +157,7 @@ impl Recipe {
         (err, record): (Code, &[u8]),
         recipes: &mut Recipes,
         model: &Model,
-        dice: &mut SimRng,
+        rng: &mut SimRng,
     ) {
         let ours = matches!(
             ask,
@@ -187,7 +187,7 @@ impl Recipe {
                 recipes.produced.insert(made);
                 RecipeStep::Produce
             }
-            RecipeStep::Choose => chooses(names(record), dice),
+            RecipeStep::Choose => chooses(names(record), rng),
             RecipeStep::Take { item } => {
                 recipes.took(item, err);
                 RecipeStep::Choose
@@ -250,12 +250,12 @@ impl Recipe {
     }
 }
 
-fn chooses(mut items: Vec<String>, dice: &mut SimRng) -> RecipeStep {
+fn chooses(mut items: Vec<String>, rng: &mut SimRng) -> RecipeStep {
     items.sort_by_key(|name| number(name));
     items.truncate(3);
     match items.is_empty() {
         true => RecipeStep::Choose,
-        false => RecipeStep::Take { item: format!("{QUEUE}/{}", dice.pick(&items)) },
+        false => RecipeStep::Take { item: format!("{QUEUE}/{}", rng.pick(&items)) },
     }
 }
 

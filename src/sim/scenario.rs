@@ -50,12 +50,12 @@ pub const STORIES: [Scenario; 17] = [
 
 impl Scenario {
     /// Picks a scenario, or `None` for independent random faults.
-    pub(crate) fn roll(seed: u64, dice: &mut SimRng) -> Option<Scenario> {
+    pub(crate) fn roll(seed: u64, rng: &mut SimRng) -> Option<Scenario> {
         use Scenario::*;
         // Scenarios with a narrower timing window are picked more often.
         let often = [PingPong, PingPong, ReplacedDisk, ReplacedDisk, DeposedLeader, DeposedLeader, DeposedLeader];
         let others = [LeftBehind, LeftBehind, DiskByDisk, DiskByDisk, RotEverywhere, Flapping, SlowLeader, SlowFollower, OldCopy];
-        let scenario = dice.chance(60).then(|| if dice.chance(64) { *dice.pick(&often) } else { *dice.pick(&others) });
+        let scenario = rng.chance(60).then(|| if rng.chance(64) { *rng.pick(&often) } else { *rng.pick(&others) });
         // A separate generator leaves the plans of the other seeds unchanged.
         let mut operator = SimRng::new(seed ^ 0x09e7);
         let procedures = [EditedList, EditedList, EditedList, EditedList, UnwitnessedRollback, VolumeSnapshots, PoisonedRequest];
@@ -71,49 +71,49 @@ impl Scenario {
     }
 
     /// Adds the scenario's faults to `plan` and adjusts its parameters.
-    pub(crate) fn apply_to(self, plan: &mut SimPlan, dice: &mut SimRng) {
+    pub(crate) fn apply_to(self, plan: &mut SimPlan, rng: &mut SimRng) {
         // A separate generator, so that a new variant leaves the plans of the other seeds unchanged.
         let mut variant = SimRng::new(plan.seed ^ 0x7e71);
         match self {
-            Scenario::PingPong => ping_pong(plan, dice),
+            Scenario::PingPong => ping_pong(plan, rng),
             Scenario::ReplacedDisk => match variant.below(10) {
-                0..3 => retired_disk(plan, dice),
-                3 => stale_config(plan, dice),
-                _ => replaced_disk(plan, dice),
+                0..3 => retired_disk(plan, rng),
+                3 => stale_config(plan, rng),
+                _ => replaced_disk(plan, rng),
             },
-            Scenario::DiskByDisk => disk_by_disk(plan, dice),
-            Scenario::RotEverywhere => rot_everywhere(plan, dice),
-            Scenario::DeposedLeader => deposed_leader(plan, dice),
-            Scenario::LeftBehind => left_behind(plan, dice),
-            Scenario::Flapping => flapping(plan, dice),
-            Scenario::SlowLeader => slow_leader(plan, dice),
-            Scenario::SlowFollower => slow_follower(plan, dice),
-            Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, dice),
-            Scenario::OldCopy => old_copy(plan, dice),
-            Scenario::EditedList => edited_list(plan, dice),
-            Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, dice),
-            Scenario::VolumeSnapshots => volume_snapshots(plan, dice),
-            Scenario::PoisonedRequest => poisoned_request(plan, dice),
-            Scenario::LostMajority => lost_majority(plan, dice),
-            Scenario::FlippedBits => flipped_bits(plan, dice),
+            Scenario::DiskByDisk => disk_by_disk(plan, rng),
+            Scenario::RotEverywhere => rot_everywhere(plan, rng),
+            Scenario::DeposedLeader => deposed_leader(plan, rng),
+            Scenario::LeftBehind => left_behind(plan, rng),
+            Scenario::Flapping => flapping(plan, rng),
+            Scenario::SlowLeader => slow_leader(plan, rng),
+            Scenario::SlowFollower => slow_follower(plan, rng),
+            Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
+            Scenario::OldCopy => old_copy(plan, rng),
+            Scenario::EditedList => edited_list(plan, rng),
+            Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
+            Scenario::VolumeSnapshots => volume_snapshots(plan, rng),
+            Scenario::PoisonedRequest => poisoned_request(plan, rng),
+            Scenario::LostMajority => lost_majority(plan, rng),
+            Scenario::FlippedBits => flipped_bits(plan, rng),
         }
     }
 }
 
 /// Returns a random duration between `percent` and twice `percent` of `ms`.
-fn about(dice: &mut SimRng, ms: u64, percent: u64) -> u64 {
+fn about(rng: &mut SimRng, ms: u64, percent: u64) -> u64 {
     let least = ms * percent / 100;
-    least + dice.below(least as usize + 1) as u64
+    least + rng.below(least as usize + 1) as u64
 }
 
-fn voter(plan: &SimPlan, dice: &mut SimRng) -> u16 {
-    1 + dice.below(usize::from(plan.voters)) as u16
+fn voter(plan: &SimPlan, rng: &mut SimRng) -> u16 {
+    1 + rng.below(usize::from(plan.voters)) as u16
 }
 
 /// Returns a random voter that is not in `but`.
-fn another(plan: &SimPlan, dice: &mut SimRng, but: &[u16]) -> u16 {
+fn another(plan: &SimPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
     let others: Vec<u16> = (1..=plan.voters).filter(|server| !but.contains(server)).collect();
-    *dice.pick(&others)
+    *rng.pick(&others)
 }
 
 impl SimPlan {
@@ -123,233 +123,233 @@ impl SimPlan {
 }
 
 /// Short-lived leaders on disks of different speeds, so that each new leader meets batches that its predecessor left on a minority.
-fn ping_pong(plan: &mut SimPlan, dice: &mut SimRng) {
+fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
-    plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
-    plan.duration_ms = 3000 + dice.below(3000) as u64;
-    plan.strikes(300 + dice.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
+    plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
+    plan.duration_ms = 3000 + rng.below(3000) as u64;
+    plan.strikes(300 + rng.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
     let mut at_ms = 300;
     while at_ms < plan.duration_ms {
-        let (server, for_ms) = (voter(plan, dice), 100 + dice.below(600) as u64);
-        plan.strikes(at_ms, SimFault::SlowDisk { server, factor: *dice.pick(&[5, 20, 60]), for_ms });
-        at_ms += dice.below(400) as u64 + 50;
+        let (server, for_ms) = (voter(plan, rng), 100 + rng.below(600) as u64);
+        plan.strikes(at_ms, SimFault::SlowDisk { server, factor: *rng.pick(&[5, 20, 60]), for_ms });
+        at_ms += rng.below(400) as u64 + 50;
     }
 }
 
 /// A disk is replaced while another voter lags; then the only up-to-date voter is down for a while.
-fn replaced_disk(plan: &mut SimPlan, dice: &mut SimRng) {
+fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
-    plan.snapshot_txns = *dice.pick(&[60, 100_000, 100_000]);
+    plan.snapshot_txns = *rng.pick(&[60, 100_000, 100_000]);
     // Among equal logs the highest id is elected first.
-    let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
-    let lags = another(plan, dice, &[knows]);
-    let replaced = another(plan, dice, &[knows, lags]);
-    let lags_ms = 700 + dice.below(600) as u64;
-    let wiped_ms = lags_ms + 330 + dice.below(300) as u64;
+    let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
+    let lags = another(plan, rng, &[knows]);
+    let replaced = another(plan, rng, &[knows, lags]);
+    let lags_ms = 700 + rng.below(600) as u64;
+    let wiped_ms = lags_ms + 330 + rng.below(300) as u64;
     // By then the server with the new disk has joined, but is still catching up.
-    let gone_ms = wiped_ms + 100 + dice.below(300) as u64;
+    let gone_ms = wiped_ms + 100 + rng.below(300) as u64;
     plan.strikes(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
     plan.strikes(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
-    plan.strikes(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *dice.pick(&[10, 30, 80]), for_ms: 2500 });
-    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
+    plan.strikes(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *rng.pick(&[10, 30, 80]), for_ms: 2500 });
+    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
     plan.duration_ms = gone_ms + 2500;
 }
 
 /// A voter boots on an empty disk and is readmitted. Later its old disk returns. In most runs the only other running voter has
 /// lost power in between and missed the latest writes, and the voter that has them is unreachable.
-fn retired_disk(plan: &mut SimPlan, dice: &mut SimRng) {
+fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
     plan.clients = plan.clients.max(3);
-    plan.election_timeout_ms = *dice.pick(&[60, 120]);
-    let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
-    let lags = another(plan, dice, &[knows]);
-    let retired = another(plan, dice, &[knows, lags]);
-    let wiped_ms = 500 + dice.below(300) as u64;
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
+    let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
+    let lags = another(plan, rng, &[knows]);
+    let retired = another(plan, rng, &[knows, lags]);
+    let wiped_ms = 500 + rng.below(300) as u64;
     plan.strikes(wiped_ms, SimFault::Copy { server: retired });
     plan.strikes(wiped_ms, SimFault::Wipe { server: retired, down_ms: 1 });
-    let lags_ms = wiped_ms + 30 + dice.below(400) as u64;
-    let back_ms = lags_ms + 100 + dice.below(300) as u64;
+    let lags_ms = wiped_ms + 30 + rng.below(400) as u64;
+    let back_ms = lags_ms + 100 + rng.below(300) as u64;
     plan.strikes(back_ms, SimFault::PutBack { server: retired, down_ms: 1 });
-    if dice.chance(80) {
+    if rng.chance(80) {
         plan.strikes(lags_ms, SimFault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
-        plan.strikes(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + dice.below(500) as u64 });
+        plan.strikes(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + rng.below(500) as u64 });
     }
     plan.duration_ms = back_ms + 2000;
 }
 
 /// A voter whose configuration lists only itself loses its disk. In half of the runs the other two have no leader for a while,
 /// because one of them is down.
-fn stale_config(plan: &mut SimPlan, dice: &mut SimRng) {
+fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
-    plan.election_timeout_ms = *dice.pick(&[60, 120]);
-    let stale = voter(plan, dice);
-    let wiped_ms = 600 + dice.below(300) as u64;
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
+    let stale = voter(plan, rng);
+    let wiped_ms = 600 + rng.below(300) as u64;
     plan.strikes(wiped_ms, SimFault::StaleConfig { server: stale });
-    plan.strikes(wiped_ms, SimFault::Wipe { server: stale, down_ms: *dice.pick(&[1, 200]) });
-    if dice.chance(50) {
-        plan.strikes(wiped_ms, SimFault::PowerCut { server: another(plan, dice, &[stale]), down_ms: 1200 });
+    plan.strikes(wiped_ms, SimFault::Wipe { server: stale, down_ms: *rng.pick(&[1, 200]) });
+    if rng.chance(50) {
+        plan.strikes(wiped_ms, SimFault::PowerCut { server: another(plan, rng, &[stale]), down_ms: 1200 });
     }
     plan.duration_ms = wiped_ms + 2000;
 }
 
 /// Disks are replaced in turn, each as soon as the others form a quorum, while servers (mostly leaders) crash.
-fn disk_by_disk(plan: &mut SimPlan, dice: &mut SimRng) {
-    plan.voters = *dice.pick(&[3, 3, 5]);
+fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
+    plan.voters = *rng.pick(&[3, 3, 5]);
     plan.clients = plan.clients.max(3);
-    plan.duration_ms = 5000 + dice.below(3000) as u64;
-    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+    plan.duration_ms = 5000 + rng.below(3000) as u64;
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let every_ms = plan.duration_ms / (2 * u64::from(plan.voters) + 1);
     for turn in 0..2 * u64::from(plan.voters) {
         let server = 1 + (turn % u64::from(plan.voters)) as u16;
-        let down_ms = *dice.pick(&[1, 20, 200]);
+        let down_ms = *rng.pick(&[1, 20, 200]);
         plan.strikes(500 + turn * every_ms, SimFault::Replace { server, down_ms });
     }
     let mut at_ms = 600;
-    while at_ms < plan.duration_ms && dice.chance(95) {
-        let (server, down_ms) = (*dice.pick(&[0, 0, 1, 2, 3]), 1 + dice.below(300) as u64);
-        let fault = match dice.below(4) {
+    while at_ms < plan.duration_ms && rng.chance(95) {
+        let (server, down_ms) = (*rng.pick(&[0, 0, 1, 2, 3]), 1 + rng.below(300) as u64);
+        let fault = match rng.below(4) {
             0 => SimFault::Kill { server, down_ms },
             1 => SimFault::PowerCut { server, down_ms },
             2 => SimFault::Isolate { server, for_ms: down_ms },
             _ => SimFault::SlowDisk { server, factor: 50, for_ms: 3 * down_ms },
         };
         plan.strikes(at_ms, fault);
-        at_ms += 50 + dice.below(900) as u64;
+        at_ms += 50 + rng.below(900) as u64;
     }
 }
 
 /// All disks are corrupted before any server restarts. Ranges that a peer still has are repaired; servers that lost files must not
 /// bootstrap a new ensemble.
-fn rot_everywhere(plan: &mut SimPlan, dice: &mut SimRng) {
+fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.duration_ms = 2500;
-    let files = dice.chance(30);
+    let files = rng.chance(30);
     for turn in 0..24 {
-        let (server, pick) = (1 + (turn % 3) as u16, dice.roll() as u32);
+        let (server, pick) = (1 + (turn % 3) as u16, rng.roll() as u32);
         plan.strikes(1000 + turn * 10, if files { SimFault::LoseLog { server, pick } } else { SimFault::Rot { server, pick } });
     }
     plan.strikes(1400, SimFault::Blackout { down_ms: 50 });
 }
 
 /// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides use the same registers.
-fn deposed_leader(plan: &mut SimPlan, dice: &mut SimRng) {
+fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.focus = WorkloadFocus::Registers;
-    plan.clients = 3 + dice.below(3);
-    plan.election_timeout_ms = *dice.pick(&[120, 120, 300]);
+    plan.clients = 3 + rng.below(3);
+    plan.election_timeout_ms = *rng.pick(&[120, 120, 300]);
     let timeout_ms = plan.election_timeout_ms;
-    let mut at_ms = 2 * timeout_ms + dice.below(100) as u64;
+    let mut at_ms = 2 * timeout_ms + rng.below(100) as u64;
     while at_ms < plan.duration_ms {
-        let late_ms = about(dice, timeout_ms, 45);
-        let muted_ms = at_ms + dice.below(late_ms as usize / 2 + 1) as u64;
-        let for_ms = about(dice, timeout_ms, 200);
+        let late_ms = about(rng, timeout_ms, 45);
+        let muted_ms = at_ms + rng.below(late_ms as usize / 2 + 1) as u64;
+        let for_ms = about(rng, timeout_ms, 200);
         plan.strikes(at_ms, SimFault::Deafen { server: 0, for_ms: late_ms });
         plan.strikes(muted_ms, SimFault::Mute { server: 0, for_ms });
-        plan.strikes(at_ms + late_ms + 1 + dice.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
-        if dice.chance(30) {
-            plan.strikes(muted_ms, SimFault::Pause { server: 0, for_ms: about(dice, timeout_ms, 60) });
+        plan.strikes(at_ms + late_ms + 1 + rng.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
+        if rng.chance(30) {
+            plan.strikes(muted_ms, SimFault::Pause { server: 0, for_ms: about(rng, timeout_ms, 60) });
         }
-        at_ms += for_ms + about(dice, timeout_ms, 80);
+        at_ms += for_ms + about(rng, timeout_ms, 80);
     }
 }
 
 /// A leader with uncommitted batches is partitioned until the others' logs no longer reach back to it. Its snapshot transfer is then
 /// followed by a crash, or the snapshot is corrupt at the source.
-fn left_behind(plan: &mut SimPlan, dice: &mut SimRng) {
+fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.snapshot_txns = 15;
     plan.clients = plan.clients.max(3);
-    if dice.chance(60) {
+    if rng.chance(60) {
         plan.strikes(300, SimFault::Interrupt { for_ms: plan.duration_ms });
     }
-    let mut at_ms = 400 + dice.below(400) as u64;
-    let mut rots = dice.chance(50);
+    let mut at_ms = 400 + rng.below(400) as u64;
+    let mut rots = rng.chance(50);
     while at_ms < plan.duration_ms {
-        let for_ms = 800 + dice.below(1000) as u64;
-        let server = if dice.chance(70) { 0 } else { voter(plan, dice) };
+        let for_ms = 800 + rng.below(1000) as u64;
+        let server = if rng.chance(70) { 0 } else { voter(plan, rng) };
         plan.strikes(at_ms, SimFault::Isolate { server, for_ms });
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
             // The returning server is about to request this snapshot.
-            plan.strikes(at_ms - dice.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: dice.roll() as u32 });
+            plan.strikes(at_ms - rng.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: rng.roll() as u32 });
         }
-        for _ in 0..dice.below(4) {
-            at_ms += 30 + dice.below(150) as u64;
-            let (server, down_ms) = (voter(plan, dice), 1 + dice.below(30) as u64);
-            let dies = if dice.chance(50) { SimFault::Kill { server, down_ms } } else { SimFault::PowerCut { server, down_ms } };
+        for _ in 0..rng.below(4) {
+            at_ms += 30 + rng.below(150) as u64;
+            let (server, down_ms) = (voter(plan, rng), 1 + rng.below(30) as u64);
+            let dies = if rng.chance(50) { SimFault::Kill { server, down_ms } } else { SimFault::PowerCut { server, down_ms } };
             plan.strikes(at_ms, dies);
         }
-        at_ms += 100 + dice.below(400) as u64;
+        at_ms += 100 + rng.below(400) as u64;
     }
 }
 
 /// The links between a voter and its leader flap, each direction independently, at about the election timeout.
-fn flapping(plan: &mut SimPlan, dice: &mut SimRng) {
+fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
-    plan.election_timeout_ms = *dice.pick(&[60, 60, 120]);
-    let (flaps, timeout_ms) = (voter(plan, dice), plan.election_timeout_ms);
+    plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
+    let (flaps, timeout_ms) = (voter(plan, rng), plan.election_timeout_ms);
     for towards in [true, false] {
-        let mut at_ms = 400 + dice.below(100) as u64;
+        let mut at_ms = 400 + rng.below(100) as u64;
         while at_ms < plan.duration_ms {
-            let for_ms = about(dice, timeout_ms, *dice.clone().pick(&[60, 120, 200]));
+            let for_ms = about(rng, timeout_ms, *rng.clone().pick(&[60, 120, 200]));
             let (from, to) = if towards { (flaps, 0) } else { (0, flaps) };
             plan.strikes(at_ms, SimFault::Cut { from, to, for_ms });
-            at_ms += for_ms + *dice.pick(&[1, 2, 5, 12, 40]);
+            at_ms += for_ms + *rng.pick(&[1, 2, 5, 12, 40]);
         }
     }
-    if dice.chance(50) {
-        plan.strikes(800 + dice.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(dice, timeout_ms, 200) });
+    if rng.chance(50) {
+        plan.strikes(800 + rng.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(rng, timeout_ms, 200) });
     }
 }
 
 /// Only the leader's disk is slow or stalls.
-fn slow_leader(plan: &mut SimPlan, dice: &mut SimRng) {
+fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.clients = plan.clients.max(3);
-    let mut at_ms = 500 + dice.below(300) as u64;
+    let mut at_ms = 500 + rng.below(300) as u64;
     while at_ms < plan.duration_ms {
-        let for_ms = 100 + dice.below(1500) as u64;
-        plan.strikes(at_ms, SimFault::SlowDisk { server: 0, factor: *dice.pick(&[20, 100, 1000, 5000]), for_ms });
-        at_ms += for_ms + 100 + dice.below(600) as u64;
-        if dice.chance(40) {
-            let (server, down_ms) = (*dice.pick(&[0, 1, 2]), 1 + dice.below(200) as u64);
-            plan.strikes(at_ms - dice.below(300) as u64, SimFault::PowerCut { server, down_ms });
+        let for_ms = 100 + rng.below(1500) as u64;
+        plan.strikes(at_ms, SimFault::SlowDisk { server: 0, factor: *rng.pick(&[20, 100, 1000, 5000]), for_ms });
+        at_ms += for_ms + 100 + rng.below(600) as u64;
+        if rng.chance(40) {
+            let (server, down_ms) = (*rng.pick(&[0, 1, 2]), 1 + rng.below(200) as u64);
+            plan.strikes(at_ms - rng.below(300) as u64, SimFault::PowerCut { server, down_ms });
         }
     }
 }
 
 /// A voter's disk is slow until the others have recycled their logs, while many received batches still wait for it.
-fn slow_follower(plan: &mut SimPlan, dice: &mut SimRng) {
+fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.clients = 8;
     (plan.tight, plan.small_writes) = (true, true);
     plan.election_timeout_ms = 300;
-    plan.snapshot_txns = *dice.pick(&[150, 300]);
-    plan.duration_ms = 5000 + dice.below(2000) as u64;
+    plan.snapshot_txns = *rng.pick(&[150, 300]);
+    plan.duration_ms = 5000 + rng.below(2000) as u64;
     plan.events_max = 100_000;
-    let server = voter(plan, dice);
-    plan.strikes(600, SimFault::SlowDisk { server, factor: *dice.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
+    let server = voter(plan, rng);
+    plan.strikes(600, SimFault::SlowDisk { server, factor: *rng.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
 }
 
 /// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is unreachable. In half
 /// of the runs all servers have lost power in between.
-fn old_copy(plan: &mut SimPlan, dice: &mut SimRng) {
+fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     (plan.observers, plan.reconfigures, plan.founded) = (0, false, false);
     plan.clients = plan.clients.max(3);
     plan.election_timeout_ms = 300;
-    let knows = if dice.chance(80) { 3 } else { voter(plan, dice) };
-    let lags = another(plan, dice, &[knows]);
-    let old = another(plan, dice, &[knows, lags]);
-    plan.strikes(700 + dice.below(300) as u64, SimFault::Copy { server: old });
-    let slow_ms = 1300 + dice.below(300) as u64;
-    plan.strikes(slow_ms, SimFault::SlowDisk { server: lags, factor: *dice.pick(&[300, 1000]), for_ms: 500 });
-    let gone_ms = slow_ms + 150 + dice.below(200) as u64;
-    let back = if dice.chance(50) { SimFault::PutBack { server: old, down_ms: 1 } } else { SimFault::RollBack { server: old, down_ms: 1 } };
+    let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
+    let lags = another(plan, rng, &[knows]);
+    let old = another(plan, rng, &[knows, lags]);
+    plan.strikes(700 + rng.below(300) as u64, SimFault::Copy { server: old });
+    let slow_ms = 1300 + rng.below(300) as u64;
+    plan.strikes(slow_ms, SimFault::SlowDisk { server: lags, factor: *rng.pick(&[300, 1000]), for_ms: 500 });
+    let gone_ms = slow_ms + 150 + rng.below(200) as u64;
+    let back = if rng.chance(50) { SimFault::PutBack { server: old, down_ms: 1 } } else { SimFault::RollBack { server: old, down_ms: 1 } };
     plan.strikes(gone_ms, back);
-    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + dice.below(1000) as u64 });
+    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
     plan.duration_ms = gone_ms + 3000;
 }
 
@@ -360,34 +360,34 @@ fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
 }
 
 /// An operator edits the server list and restarts the servers in a random order, while servers and links fail.
-fn edited_list(plan: &mut SimPlan, dice: &mut SimRng) {
+fn edited_list(plan: &mut SimPlan, rng: &mut SimRng) {
     let (before, voters, moved): (u16, u16, u16) =
-        *dice.pick(&[(1, 3, 0), (3, 5, 0), (5, 3, 0), (3, 1, 0), (3, 3, 1), (3, 3, 3), (3, 5, 2)]);
+        *rng.pick(&[(1, 3, 0), (3, 5, 0), (5, 3, 0), (3, 1, 0), (3, 3, 1), (3, 3, 3), (3, 5, 2)]);
     plain_ensemble(plan, before);
-    (plan.spares, plan.wildcards) = (voters.saturating_sub(before), dice.chance(40));
-    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+    (plan.spares, plan.wildcards) = (voters.saturating_sub(before), rng.chance(40));
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let (list, mut waiting) = (SimServerList { voters, observers: 0, moved }, Vec::from_iter(1..=voters));
-    let mut at_ms = 600 + dice.below(300) as u64;
+    let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
-        let server = waiting.swap_remove(dice.below(waiting.len()));
-        plan.strikes(at_ms, SimFault::EditList { server, list, down_ms: *dice.pick(&[1, 50, 300]) });
-        at_ms += *dice.pick(&[0, 30, 200, 500]);
+        let server = waiting.swap_remove(rng.below(waiting.len()));
+        plan.strikes(at_ms, SimFault::EditList { server, list, down_ms: *rng.pick(&[1, 50, 300]) });
+        at_ms += *rng.pick(&[0, 30, 200, 500]);
     }
     plan.duration_ms = at_ms + 1000;
-    for _ in 0..dice.below(6) {
-        let (server, for_ms) = (dice.below(usize::from(plan.servers()) + 1) as u16, 1 + dice.below(300) as u64);
+    for _ in 0..rng.below(6) {
+        let (server, for_ms) = (rng.below(usize::from(plan.servers()) + 1) as u16, 1 + rng.below(300) as u64);
         let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }, SimFault::Usurp { for_ms }];
-        plan.strikes(600 + dice.below(at_ms as usize) as u64, *dice.pick(&faults));
+        plan.strikes(600 + rng.below(at_ms as usize) as u64, *rng.pick(&faults));
     }
 }
 
 /// A voter's disk is rolled back while the only other voter with the latest writes is down. Only rollback protection keeps them.
-fn unwitnessed_rollback(plan: &mut SimPlan, dice: &mut SimRng) {
+fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
-    (plan.election_timeout_ms, plan.rollback_protection) = (*dice.pick(&[60, 120]), true);
-    let away = voter(plan, dice);
-    let old = another(plan, dice, &[away]);
-    let (away_ms, back_ms) = (600 + dice.below(200) as u64, 1200 + dice.below(300) as u64);
+    (plan.election_timeout_ms, plan.rollback_protection) = (*rng.pick(&[60, 120]), true);
+    let away = voter(plan, rng);
+    let old = another(plan, rng, &[away]);
+    let (away_ms, back_ms) = (600 + rng.below(200) as u64, 1200 + rng.below(300) as u64);
     plan.strikes(away_ms, SimFault::PowerCut { server: away, down_ms: back_ms - away_ms });
     plan.strikes(away_ms + 1, SimFault::Copy { server: old });
     plan.strikes(back_ms, SimFault::PowerCut { server: 6 - away - old, down_ms: 1000 });
@@ -396,59 +396,59 @@ fn unwitnessed_rollback(plan: &mut SimPlan, dice: &mut SimRng) {
 }
 
 /// All servers start from volume snapshots that were taken at different times.
-fn volume_snapshots(plan: &mut SimPlan, dice: &mut SimRng) {
-    plain_ensemble(plan, *dice.pick(&[3, 3, 5]));
+fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
+    plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = 300;
-    (1..=plan.voters).for_each(|server| plan.strikes(700 + dice.below(600) as u64, SimFault::Copy { server }));
-    plan.strikes(1300 + dice.below(400) as u64, SimFault::RestoreVolumes { down_ms: 1 });
+    (1..=plan.voters).for_each(|server| plan.strikes(700 + rng.below(600) as u64, SimFault::Copy { server }));
+    plan.strikes(1300 + rng.below(400) as u64, SimFault::RestoreVolumes { down_ms: 1 });
     plan.duration_ms = 3500;
 }
 
 /// One request crashes every leader that receives it.
-fn poisoned_request(plan: &mut SimPlan, dice: &mut SimRng) {
+fn poisoned_request(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 5);
     (plan.election_timeout_ms, plan.duration_ms) = (300, 3500);
-    plan.strikes(800 + dice.below(500) as u64, SimFault::Poison);
+    plan.strikes(800 + rng.below(500) as u64, SimFault::Poison);
 }
 
 /// A majority is lost for good, and the ensemble is recovered from one server, which has often missed writes and an election. Another
 /// server may return with its old data. Servers and links fail while the ensemble grows again.
-fn lost_majority(plan: &mut SimPlan, dice: &mut SimRng) {
-    plain_ensemble(plan, *dice.pick(&[3, 3, 5]));
-    plan.election_timeout_ms = *dice.pick(&[60, 120]);
+fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
+    plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
+    plan.election_timeout_ms = *rng.pick(&[60, 120]);
     // Consumers and recipes cannot keep their guarantees when acknowledged writes are lost.
     plan.consumers = 0;
     if plan.focus == WorkloadFocus::Recipes {
         plan.focus = WorkloadFocus::Everything;
     }
-    let (survivor, away_ms, lost_ms) = (voter(plan, dice), 400 + dice.below(200) as u64, 1100 + dice.below(200) as u64);
-    if dice.chance(60) {
+    let (survivor, away_ms, lost_ms) = (voter(plan, rng), 400 + rng.below(200) as u64, 1100 + rng.below(200) as u64);
+    if rng.chance(60) {
         plan.strikes(away_ms, SimFault::Isolate { server: survivor, for_ms: lost_ms - away_ms });
         plan.strikes(away_ms + 100, SimFault::Kill { server: 0, down_ms: 1 });
     }
-    let old_server = dice.chance(50).then(|| another(plan, dice, &[survivor]));
+    let old_server = rng.chance(50).then(|| another(plan, rng, &[survivor]));
     plan.strikes(lost_ms, SimFault::Recover { server: survivor, old_server, down_ms: 1 });
-    plan.strikes(lost_ms + 300 + dice.below(700) as u64, SimFault::QuarantineOldData);
-    for _ in 0..dice.below(5) {
-        let (server, for_ms) = (dice.below(usize::from(plan.voters) + 1) as u16, 1 + dice.below(300) as u64);
+    plan.strikes(lost_ms + 300 + rng.below(700) as u64, SimFault::QuarantineOldData);
+    for _ in 0..rng.below(5) {
+        let (server, for_ms) = (rng.below(usize::from(plan.voters) + 1) as u16, 1 + rng.below(300) as u64);
         let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }];
-        plan.strikes(lost_ms + 2 + dice.below(400) as u64, *dice.pick(&faults));
+        plan.strikes(lost_ms + 2 + rng.below(400) as u64, *rng.pick(&faults));
     }
     plan.duration_ms = lost_ms + 1500;
 }
 
 /// Bits flip in memory: on one server, on two at once, or while another server is down.
-fn flipped_bits(plan: &mut SimPlan, dice: &mut SimRng) {
-    plain_ensemble(plan, *dice.pick(&[1, 2, 3, 3, 3, 5]));
+fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
+    plain_ensemble(plan, *rng.pick(&[1, 2, 3, 3, 3, 5]));
     (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) = (WorkloadFocus::LargeTree, true, false, 2500);
-    let (at_ms, server) = (900 + dice.below(400) as u64, if dice.chance(40) { 0 } else { voter(plan, dice) });
-    let site = *dice.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
-    let flip = |server, site, dice: &mut SimRng| SimFault::FlipBit { server, site, pick: dice.roll() as u32 };
-    let variant = if plan.voters > 2 { dice.below(4) } else { 0 };
-    plan.strikes(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, dice));
+    let (at_ms, server) = (900 + rng.below(400) as u64, if rng.chance(40) { 0 } else { voter(plan, rng) });
+    let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
+    let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit { server, site, pick: rng.roll() as u32 };
+    let variant = if plan.voters > 2 { rng.below(4) } else { 0 };
+    plan.strikes(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, rng));
     match variant {
-        2 => plan.strikes(at_ms, flip(another(plan, dice, &[server]), FlipSite::Data, dice)),
-        3 => plan.strikes(at_ms - 200, SimFault::PowerCut { server: another(plan, dice, &[server]), down_ms: 800 }),
+        2 => plan.strikes(at_ms, flip(another(plan, rng, &[server]), FlipSite::Data, rng)),
+        3 => plan.strikes(at_ms - 200, SimFault::PowerCut { server: another(plan, rng, &[server]), down_ms: 800 }),
         _ => {}
     }
 }

@@ -12,8 +12,8 @@ const HALF_SECOND_FSYNC: u64 = 2800;
 const LASTING_MS: u64 = 3_600_000;
 
 /// Makes `plan` a run with default timeouts in which one kind of slowness lasts.
-pub(crate) fn lasting_slowness(plan: &mut SimPlan, dice: &mut SimRng) {
-    (plan.voters, plan.observers, plan.reconfigures, plan.founded) = (*dice.pick(&[3, 3, 5]), 0, false, false);
+pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
+    (plan.voters, plan.observers, plan.reconfigures, plan.founded) = (*rng.pick(&[3, 3, 5]), 0, false, false);
     (plan.clients, plan.focus, plan.tight, plan.offloads, plan.relays) = (4, WorkloadFocus::Everything, false, false, false);
     (plan.election_timeout_ms, plan.counter_max, plan.snapshot_txns) = (300, u32::MAX >> 1, 100_000);
     (plan.duration_ms, plan.events_max) = (30_000, 300_000);
@@ -22,18 +22,18 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, dice: &mut SimRng) {
         servers.map(move |server| (0, SimFault::SlowDisk { server, factor, for_ms: LASTING_MS }))
     };
     let large_write = |client| SimFault::LargeWrite { client, frame_bytes: FRAME_BYTES_MAX };
-    let leader_crash = (12_000 + dice.below(2000) as u64, SimFault::Kill { server: 0, down_ms: 2000 });
-    match dice.below(6) {
+    let leader_crash = (12_000 + rng.below(2000) as u64, SimFault::Kill { server: 0, down_ms: 2000 });
+    match rng.below(6) {
         0 => {
-            plan.faults.push((0, network(*dice.pick(&[700, 700, 5000]), *dice.pick(&[1, 150]))));
+            plan.faults.push((0, network(*rng.pick(&[700, 700, 5000]), *rng.pick(&[1, 150]))));
             plan.faults.push((3000, large_write(0)));
             plan.duration_ms = 35_000;
         }
-        1 => plan.faults.extend([(0, network(5000, *dice.pick(&[150, 400, 800]))), leader_crash]),
+        1 => plan.faults.extend([(0, network(5000, *rng.pick(&[150, 400, 800]))), leader_crash]),
         2 => {
             plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters));
-            plan.faults.push((0, network(5000, *dice.pick(&[1, 150]))));
-            plan.faults.extend(dice.chance(50).then_some(leader_crash));
+            plan.faults.push((0, network(5000, *rng.pick(&[1, 150]))));
+            plan.faults.extend(rng.chance(50).then_some(leader_crash));
         }
         // The server with the fast disk cannot measure how long its voters take.
         3 => plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters - 1)),
@@ -58,16 +58,16 @@ impl SimPlan {
     }
 
     /// Adds a period of limited bandwidth to some runs with random faults, and large values to some of those.
-    pub(crate) fn roll_slow_network(&mut self, dice: &mut SimRng) {
-        if self.story.is_some() || !dice.chance(25) {
+    pub(crate) fn roll_slow_network(&mut self, rng: &mut SimRng) {
+        if self.story.is_some() || !rng.chance(25) {
             return;
         }
-        let (kbit_per_s, round_trip_ms) = (*dice.pick(&[300, 5000, 20_000]), *dice.pick(&[1, 10, 50]));
-        let at_ms = dice.below(self.duration_ms as usize / 2) as u64;
+        let (kbit_per_s, round_trip_ms) = (*rng.pick(&[300, 5000, 20_000]), *rng.pick(&[1, 10, 50]));
+        let at_ms = rng.below(self.duration_ms as usize / 2) as u64;
         self.faults.push((at_ms, SimFault::SlowNetwork { kbit_per_s, round_trip_ms, for_ms: self.duration_ms / 2 }));
-        if !self.tight && dice.chance(30) {
-            let frame_bytes = *dice.pick(&[100_000, 300_000, FRAME_BYTES_MAX]);
-            self.faults.push((at_ms, SimFault::LargeWrite { client: dice.below(self.clients), frame_bytes }));
+        if !self.tight && rng.chance(30) {
+            let frame_bytes = *rng.pick(&[100_000, 300_000, FRAME_BYTES_MAX]);
+            self.faults.push((at_ms, SimFault::LargeWrite { client: rng.below(self.clients), frame_bytes }));
             self.snapshot_txns = self.snapshot_txns.max(300);
         }
         self.faults.sort_by_key(|(at_ms, _)| *at_ms);

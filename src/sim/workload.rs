@@ -113,11 +113,11 @@ pub struct RequestMix {
 
 impl RequestMix {
     /// Draws a request mix. Each class is disabled in a quarter of the mixes and five times as frequent in an eighth.
-    pub fn roll(focus: WorkloadFocus, id: u64, dice: &mut SimRng) -> RequestMix {
+    pub fn roll(focus: WorkloadFocus, id: u64, rng: &mut SimRng) -> RequestMix {
         if focus == WorkloadFocus::Registers && id % 2 == 1 {
             return RequestMix::only(&[RequestClass::Register, RequestClass::Sync, RequestClass::Get]);
         }
-        let mut weights = CLASSES.map(|(class, weight)| match dice.below(8) {
+        let mut weights = CLASSES.map(|(class, weight)| match rng.below(8) {
             _ if focus == WorkloadFocus::Registers && matches!(class, RequestClass::Register | RequestClass::Sync) => 100,
             // A restore would delete the register outside its checked history.
             _ if focus == WorkloadFocus::Restores && class == RequestClass::Register => 0,
@@ -131,14 +131,7 @@ impl RequestMix {
         if weights.iter().sum::<u32>() == 0 {
             weights[0] = 1;
         }
-        RequestMix {
-            weights,
-            odd_percent: *dice.pick(&[0, 2, 10]),
-            watch_percent: *dice.pick(&[0, 30, 60, 90]),
-            servers: 1,
-            restores,
-            grown,
-        }
+        RequestMix { weights, odd_percent: *rng.pick(&[0, 2, 10]), watch_percent: *rng.pick(&[0, 30, 60, 90]), servers: 1, restores, grown }
     }
 
     /// Returns a mix of `classes` with equal weights.
@@ -164,11 +157,11 @@ impl RequestMix {
     }
 
     /// Returns a random reconfiguration, occasionally without any voter.
-    fn wish(&self, dice: &mut SimRng) -> ReconfigSpec {
-        let all = dice.chance(60);
+    fn wish(&self, rng: &mut SimRng) -> ReconfigSpec {
+        let all = rng.chance(60);
         let (mut joining, mut leaving) = (Vec::new(), Vec::new());
         for server in 1..=self.servers {
-            match dice.below(8) {
+            match rng.below(8) {
                 0..4 if all => joining.push((server, false)),
                 4 => joining.push((server, true)),
                 5 if !all => joining.push((server, false)),
@@ -177,17 +170,17 @@ impl RequestMix {
                 _ => {}
             }
         }
-        ReconfigSpec { all, joining, leaving, version: if dice.chance(90) { -1 } else { Zxid::new(1, 1).into() } }
+        ReconfigSpec { all, joining, leaving, version: if rng.chance(90) { -1 } else { Zxid::new(1, 1).into() } }
     }
 
-    pub fn pick(&self, dice: &mut SimRng) -> RequestClass {
-        if self.restores && dice.chance(40) {
+    pub fn pick(&self, rng: &mut SimRng) -> RequestClass {
+        if self.restores && rng.chance(40) {
             return RequestClass::Restore;
         }
-        if self.grown.is_some() && dice.chance(40) {
+        if self.grown.is_some() && rng.chance(40) {
             return RequestClass::Grow;
         }
-        let mut left = dice.below(self.weights.iter().sum::<u32>() as usize) as u32;
+        let mut left = rng.below(self.weights.iter().sum::<u32>() as usize) as u32;
         for ((class, _), weight) in CLASSES.iter().zip(&self.weights) {
             if left < *weight {
                 return *class;
@@ -198,78 +191,78 @@ impl RequestMix {
     }
 
     /// Returns a random request of `class`, or `None` if the class is not a single request. `recent` holds paths that the client created.
-    pub fn ask(&self, class: RequestClass, dice: &mut SimRng, recent: &[String]) -> Option<SimRequest> {
+    pub fn ask(&self, class: RequestClass, rng: &mut SimRng, recent: &[String]) -> Option<SimRequest> {
         use CreateMode::*;
-        let path = self.path(dice, recent);
-        let watch = dice.chance(self.watch_percent);
-        let version = if dice.chance(70) { -1 } else { dice.below(3) as i32 };
+        let path = self.path(rng, recent);
+        let watch = rng.chance(self.watch_percent);
+        let version = if rng.chance(70) { -1 } else { rng.below(3) as i32 };
         Some(match class {
-            RequestClass::Create => create(dice, *dice.clone().pick(&[opcode::CREATE, opcode::CREATE2]), path, Persistent, 0),
-            RequestClass::Ephemeral => create(dice, opcode::CREATE, path, Ephemeral, 0),
+            RequestClass::Create => create(rng, *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]), path, Persistent, 0),
+            RequestClass::Ephemeral => create(rng, opcode::CREATE, path, Ephemeral, 0),
             RequestClass::Sequential => {
-                let prefix = *dice.pick(&["/q/", "/a/s-", "/b/s-", "/q/lock-"]);
-                let mode = *dice.pick(&[PersistentSequential, EphemeralSequential]);
-                create(dice, *dice.clone().pick(&[opcode::CREATE, opcode::CREATE2]), prefix.into(), mode, 0)
+                let prefix = *rng.pick(&["/q/", "/a/s-", "/b/s-", "/q/lock-"]);
+                let mode = *rng.pick(&[PersistentSequential, EphemeralSequential]);
+                create(rng, *rng.clone().pick(&[opcode::CREATE, opcode::CREATE2]), prefix.into(), mode, 0)
             }
             RequestClass::Container => {
-                let mode = *dice.pick(&[Container, Container, Container, Persistent]);
-                create(dice, opcode::CREATE_CONTAINER, path, mode, 0)
+                let mode = *rng.pick(&[Container, Container, Container, Persistent]);
+                create(rng, opcode::CREATE_CONTAINER, path, mode, 0)
             }
             RequestClass::Ttl => {
                 let (mode, ttl_ms) =
-                    *dice.pick(&[(Ttl, 200), (Ttl, 5_000), (TtlSequential, 1_000), (Ttl, 0), (Persistent, 10), (Unknown(7), 10)]);
-                create(dice, opcode::CREATE_TTL, path, mode, ttl_ms)
+                    *rng.pick(&[(Ttl, 200), (Ttl, 5_000), (TtlSequential, 1_000), (Ttl, 0), (Persistent, 10), (Unknown(7), 10)]);
+                create(rng, opcode::CREATE_TTL, path, mode, ttl_ms)
             }
             RequestClass::Delete => SimRequest::Delete { path, version },
             RequestClass::IfNotExists => {
-                let mode = *dice.pick(&[Persistent, Persistent, Ephemeral, PersistentSequential]);
-                create(dice, extension::CREATE_IF_NOT_EXISTS, path, mode, 0)
+                let mode = *rng.pick(&[Persistent, Persistent, Ephemeral, PersistentSequential]);
+                create(rng, extension::CREATE_IF_NOT_EXISTS, path, mode, 0)
             }
             RequestClass::TryRemove => SimRequest::TryRemove { path, version },
-            RequestClass::RemoveTree => SimRequest::RemoveRecursive { path, nodes_max: *dice.pick(&[1, 2, 4, 1000, -1]) },
-            RequestClass::Set => SimRequest::SetData { path, data: data(dice), version },
+            RequestClass::RemoveTree => SimRequest::RemoveRecursive { path, nodes_max: *rng.pick(&[1, 2, 4, 1000, -1]) },
+            RequestClass::Set => SimRequest::SetData { path, data: data(rng), version },
             RequestClass::Get => SimRequest::GetData { path, watch },
             RequestClass::Exists => SimRequest::Exists { path, watch },
-            RequestClass::Children => match dice.chance(50) {
+            RequestClass::Children => match rng.chance(50) {
                 true => SimRequest::GetChildren { path, watch },
                 false => SimRequest::GetChildren2 { path, watch },
             },
             RequestClass::GetAcl => SimRequest::GetAcl { path },
             // Keep the root's ACL, or no more nodes could be created.
             RequestClass::SetAcl if path == "/" => SimRequest::GetAcl { path },
-            RequestClass::SetAcl => SimRequest::SetAcl { path, acl: acl(dice), version },
-            RequestClass::Multi => SimRequest::Multi((0..dice.below(5)).map(|_| self.in_multi(dice, recent)).collect()),
-            RequestClass::MultiRead => SimRequest::MultiRead((0..dice.below(4)).map(|_| self.in_multi_read(dice, recent)).collect()),
+            RequestClass::SetAcl => SimRequest::SetAcl { path, acl: acl(rng), version },
+            RequestClass::Multi => SimRequest::Multi((0..rng.below(5)).map(|_| self.in_multi(rng, recent)).collect()),
+            RequestClass::MultiRead => SimRequest::MultiRead((0..rng.below(4)).map(|_| self.in_multi_read(rng, recent)).collect()),
             RequestClass::Ephemerals => {
-                SimRequest::GetEphemerals { prefix: dice.pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"]).to_string() }
+                SimRequest::GetEphemerals { prefix: rng.pick(&["", "/", "/a", "/e", " ", " /\u{1}", "\u{a0}"]).to_string() }
             }
             RequestClass::AllChildren => SimRequest::GetAllChildrenNumber { path },
             RequestClass::WhoAmI => SimRequest::WhoAmI,
             RequestClass::Sync => SimRequest::Sync { path },
             RequestClass::Ping => SimRequest::Ping,
-            RequestClass::AddWatch => SimRequest::AddWatch { path, mode: *dice.pick(&[0, 1, 1, 0, 2]) },
-            RequestClass::RemoveWatches => SimRequest::RemoveWatches { path, kind: dice.below(7) as i32 },
-            RequestClass::CheckWatches => SimRequest::CheckWatches { path, kind: dice.below(7) as i32 },
-            RequestClass::Auth => SimRequest::Auth { credentials: dice.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
-            RequestClass::Reconfig => SimRequest::Reconfig(self.wish(dice)),
-            RequestClass::Lead => SimRequest::Lead { server: 1 + dice.below(usize::from(self.servers)) as u16 },
+            RequestClass::AddWatch => SimRequest::AddWatch { path, mode: *rng.pick(&[0, 1, 1, 0, 2]) },
+            RequestClass::RemoveWatches => SimRequest::RemoveWatches { path, kind: rng.below(7) as i32 },
+            RequestClass::CheckWatches => SimRequest::CheckWatches { path, kind: rng.below(7) as i32 },
+            RequestClass::Auth => SimRequest::Auth { credentials: rng.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
+            RequestClass::Reconfig => SimRequest::Reconfig(self.wish(rng)),
+            RequestClass::Lead => SimRequest::Lead { server: 1 + rng.below(usize::from(self.servers)) as u16 },
             RequestClass::Close => SimRequest::CloseSession,
-            RequestClass::Restore => restore(dice),
-            RequestClass::Grow => large_tree::grow(self.grown.as_ref().map(|grown| grown.replace(grown.get() + 1))?, dice),
+            RequestClass::Restore => restore(rng),
+            RequestClass::Grow => large_tree::grow(self.grown.as_ref().map(|grown| grown.replace(grown.get() + 1))?, rng),
             RequestClass::Register => return None,
         })
     }
 
-    fn path(&self, dice: &mut SimRng, recent: &[String]) -> String {
-        match dice.below(100) {
-            roll if roll < self.odd_percent => dice.pick(&ODD_PATHS).to_string(),
-            roll if roll < 25 && !recent.is_empty() => dice.pick(recent).clone(),
-            _ => dice.pick(&PATHS).to_string(),
+    fn path(&self, rng: &mut SimRng, recent: &[String]) -> String {
+        match rng.below(100) {
+            roll if roll < self.odd_percent => rng.pick(&ODD_PATHS).to_string(),
+            roll if roll < 25 && !recent.is_empty() => rng.pick(recent).clone(),
+            _ => rng.pick(&PATHS).to_string(),
         }
     }
 
-    fn in_multi(&self, dice: &mut SimRng, recent: &[String]) -> SimRequest {
-        let class = *dice.pick(&[
+    fn in_multi(&self, rng: &mut SimRng, recent: &[String]) -> SimRequest {
+        let class = *rng.pick(&[
             RequestClass::Create,
             RequestClass::Create,
             RequestClass::Ephemeral,
@@ -281,22 +274,22 @@ impl RequestMix {
             RequestClass::TryRemove,
             RequestClass::RemoveTree,
         ]);
-        if dice.chance(15) {
-            return SimRequest::Check { path: self.path(dice, recent), version: dice.below(3) as i32 - 1 };
+        if rng.chance(15) {
+            return SimRequest::Check { path: self.path(rng, recent), version: rng.below(3) as i32 - 1 };
         }
-        self.ask(class, dice, recent).expect("each of these classes is a single request")
+        self.ask(class, rng, recent).expect("each of these classes is a single request")
     }
 
-    fn in_multi_read(&self, dice: &mut SimRng, recent: &[String]) -> SimRequest {
-        let (path, watch) = (self.path(dice, recent), dice.chance(20));
-        if dice.chance(50) { SimRequest::GetData { path, watch } } else { SimRequest::GetChildren { path, watch } }
+    fn in_multi_read(&self, rng: &mut SimRng, recent: &[String]) -> SimRequest {
+        let (path, watch) = (self.path(rng, recent), rng.chance(20));
+        if rng.chance(50) { SimRequest::GetData { path, watch } } else { SimRequest::GetChildren { path, watch } }
     }
 }
 
 /// Returns a random restore step, regardless of whether the earlier steps were done.
-fn restore(dice: &mut SimRng) -> SimRequest {
+fn restore(rng: &mut SimRng) -> SimRequest {
     let (records, cut) = (old_tree::records(), 100);
-    let (path, data, mode) = match dice.below(4) {
+    let (path, data, mode) = match rng.below(4) {
         0 => (PARTS.to_owned(), &[][..], CreateMode::Persistent),
         1 => (format!("{PARTS}/1"), &records[..cut], CreateMode::Ephemeral),
         2 => (format!("{PARTS}/2"), &records[cut..], CreateMode::Ephemeral),
@@ -305,25 +298,25 @@ fn restore(dice: &mut SimRng) -> SimRequest {
     SimRequest::Create { op: opcode::CREATE, path, data: Some(data.to_vec()), acl: open(), mode, ttl_ms: 0 }
 }
 
-fn create(dice: &mut SimRng, op: i32, path: String, mode: CreateMode, ttl_ms: i64) -> SimRequest {
-    let acl = if dice.chance(90) { open() } else { acl(dice) };
-    let mode = match dice.chance(1) {
+fn create(rng: &mut SimRng, op: i32, path: String, mode: CreateMode, ttl_ms: i64) -> SimRequest {
+    let acl = if rng.chance(90) { open() } else { acl(rng) };
+    let mode = match rng.chance(1) {
         true if op == opcode::CREATE_TTL => CreateMode::Unknown(9),
         // Inside a multi, ZooKeeper fails to decode an unknown mode. That of createTTL is validated later.
         true => CreateMode::Container,
         false => mode,
     };
-    SimRequest::Create { op, path, data: data(dice), acl, mode, ttl_ms }
+    SimRequest::Create { op, path, data: data(rng), acl, mode, ttl_ms }
 }
 
-fn data(dice: &mut SimRng) -> SimNodeData {
-    let len = match dice.below(50) {
+fn data(rng: &mut SimRng) -> SimNodeData {
+    let len = match rng.below(50) {
         0..5 => return None,
         5 => 0,
         6 => 2000,
-        _ => dice.below(40),
+        _ => rng.below(40),
     };
-    let mut bytes = dice.roll().to_be_bytes().to_vec();
+    let mut bytes = rng.roll().to_be_bytes().to_vec();
     bytes.resize(len, 7);
     Some(bytes)
 }
@@ -336,8 +329,8 @@ fn entry(perms: i32, scheme: &str, id: &str) -> Acl {
     Acl { perms, scheme: scheme.into(), id: id.into() }
 }
 
-fn acl(dice: &mut SimRng) -> Vec<Acl> {
-    match dice.below(10) {
+fn acl(rng: &mut SimRng) -> Vec<Acl> {
+    match rng.below(10) {
         0 => vec![],
         1 => vec![entry(31, "world", "everybody")],
         2 => vec![entry(1, "world", "anyone")],

@@ -173,7 +173,7 @@ enum SimEvent {
 /// The complete state of a simulation.
 pub struct World {
     plan: SimPlan,
-    dice: SimRng,
+    rng: SimRng,
     now_us: u64,
     sequence: u64,
     queue: BinaryHeap<Reverse<(u64, u64, SimEvent)>>,
@@ -222,7 +222,7 @@ impl World {
         let ensemble = Ensemble::majority(1..=plan.voters, plan.voters + 1..=plan.servers());
         let first = SimServerList { voters: plan.voters, observers: plan.observers, moved: 0 };
         let mut world = World {
-            dice: SimRng::new(plan.seed ^ 0x5eed),
+            rng: SimRng::new(plan.seed ^ 0x5eed),
             now_us: 0,
             sequence: 0,
             queue: BinaryHeap::new(),
@@ -251,16 +251,16 @@ impl World {
         };
         for server in 1..=world.plan.servers() {
             let disk = SimDisk::new(world.plan.seed ^ u64::from(server) << 40);
-            let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.dice);
+            let machine = SimMachine::new(disk, world.plan.drift_ppm, &mut world.rng);
             let reads = if world.plan.upgrades { version::OLDEST } else { version::NEWEST };
             world.machines.insert(server, SimMachine { reads, list: first.has(2).then_some(first), is_off: !first.has(server), ..machine });
             world.format(server, false);
             let comes_late = world.plan.founded && server == world.plan.voters;
-            let delay_us = world.dice.below(if comes_late { 2_000_000 } else { 50_000 }) as u64;
+            let delay_us = world.rng.below(if comes_late { 2_000_000 } else { 50_000 }) as u64;
             world.at(delay_us, SimEvent::Restart { server });
         }
         for client in 0..world.plan.clients {
-            world.clients.push(clients::ClientSlot::new(client as u64, &world.plan, &mut world.dice));
+            world.clients.push(clients::ClientSlot::new(client as u64, &world.plan, &mut world.rng));
             world.at(1000, SimEvent::ClientTurn { client });
         }
         world.add_consumers();
@@ -359,11 +359,11 @@ impl World {
     /// Whether `server` is running, its disk is admitted and its log is not under repair.
     fn is_member(&self, server: u16) -> bool {
         let process = self.machines[&server].process.as_ref();
-        process.is_some_and(|process| process.pipeline.journal().superblock().member) && !self.is_mending(server)
+        process.is_some_and(|process| process.pipeline.journal().superblock().member) && !self.is_repairing(server)
     }
 
-    fn is_mending(&self, server: u16) -> bool {
-        self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.node().is_mending())
+    fn is_repairing(&self, server: u16) -> bool {
+        self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.node().is_repairing())
     }
 
     /// Whether no running server has the batch that any server under repair needs next. True if no repair is in progress.
@@ -373,7 +373,7 @@ impl World {
             processes.any(|(disk, process)| matches!(repair::find(disk, &process.pipeline.journal().reader_map(), missing), Ok(Some(_))))
         };
         let nodes = self.machines.values().filter_map(|machine| Some(machine.process.as_ref()?.pipeline.node()));
-        nodes.filter(|node| node.is_mending()).all(|node| node.missing().is_some_and(|missing| !has(missing)))
+        nodes.filter(|node| node.is_repairing()).all(|node| node.missing().is_some_and(|missing| !has(missing)))
     }
 
     /// Whether the servers with intact disks no longer form a quorum, in which case the ensemble must stop.
@@ -587,7 +587,7 @@ impl World {
             world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);
             for shard in 0..process.shards.len() {
                 if process.has_news(shard) {
-                    let delay_us = 3 + world.dice.below(40) as u64;
+                    let delay_us = 3 + world.rng.below(40) as u64;
                     world.wake_shard(process, server, shard, delay_us);
                 }
             }
@@ -666,7 +666,7 @@ impl World {
 
     /// Connects two servers if both are up, not partitioned and compatible in version. Always schedules the next attempt.
     fn connect(&mut self, a: u16, b: u16) {
-        let again_us = 20_000 + self.dice.below(60_000) as u64;
+        let again_us = 20_000 + self.rng.below(60_000) as u64;
         self.after(again_us, SimEvent::Connect { a, b });
         let runs = |server: u16| self.machines[&server].process.is_some() && self.machines[&server].paused_until_us <= self.now_us;
         let open = self.net.open_us(a, b, self.now_us) == self.now_us && self.net.open_us(b, a, self.now_us) == self.now_us;
@@ -680,7 +680,7 @@ impl World {
             && self.passes_handshake(a, b)
         {
             let generation = self.net.connect(a, b);
-            let delay_us = self.dice.below(2000) as u64;
+            let delay_us = self.rng.below(2000) as u64;
             self.after(delay_us, SimEvent::LinkUp { server: a, peer: b, generation });
             self.after(delay_us / 2, SimEvent::LinkUp { server: b, peer: a, generation });
         }
@@ -728,7 +728,7 @@ impl World {
         let Some(generation) = self.net.disconnect(a, b) else { return };
         for (server, peer) in [(a, b), (b, a)] {
             let open_us = self.net.open_us(peer, server, self.now_us).min(self.now_us + 2_000_000);
-            let delay_us = self.dice.below(500) as u64;
+            let delay_us = self.rng.below(500) as u64;
             self.at(open_us + delay_us, SimEvent::LinkDown { server, peer, generation });
         }
     }

@@ -1,7 +1,7 @@
 //! Black-box tests of `falconer ensemble`, based on its output and on what clients observe.
 
 use crate::load::{connect, persistent};
-use crate::process::{PATIENCE, Process, SERVING, binary, data_dir, despite_connection_loss, free_base_port, poll, send_signal};
+use crate::process::{Process, SERVING, WAIT_TIMEOUT, binary, data_dir, despite_connection_loss, free_base_port, poll, send_signal};
 use std::net::TcpStream;
 use std::ops::Range;
 use std::path::Path;
@@ -49,7 +49,7 @@ pub async fn one_command() {
     send_signal(servers[0], "-KILL");
     let line = first.wait_for("exited (killed by signal 9)");
     assert!(line.contains("2 servers are still running. To restart it: falconer serve "), "{line}");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while let Err(error) = client.set_data("/kept", b"new", None).await {
         assert!(Instant::now() < deadline, "two of three servers are a quorum: {error}\n{}", first.output());
     }

@@ -3,7 +3,7 @@
 
 use crate::load::{connect, value_of};
 use crate::process::ensemble::Ensemble;
-use crate::process::{PATIENCE, despite_connection_loss};
+use crate::process::{WAIT_TIMEOUT, despite_connection_loss};
 use falconer::sim::linear::Registers;
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -243,7 +243,7 @@ impl History {
         let open: Vec<String> = kept.iter().map(|(number, _)| number.to_string()).collect();
         // A client that is dropped closes its session. If that request is lost, the session expires before the deadline.
         self.clients.clear();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             despite_connection_loss(|| client.sync("/eph")).await.expect("everything is healed");
             let left = despite_connection_loss(|| client.list_children("/eph")).await.expect("everything is healed");

@@ -1,6 +1,6 @@
 //! A child process whose output is collected while it runs. Dropping it kills the process.
 
-use super::{PATIENCE, poll};
+use super::{WAIT_TIMEOUT, poll};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex};
@@ -58,7 +58,7 @@ impl Process {
     /// Waits for the process to exit.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
-        poll(|| self.exit_status()).unwrap_or_else(|| panic!("still running after {PATIENCE:?}:\n{}", self.output()))
+        poll(|| self.exit_status()).unwrap_or_else(|| panic!("still running after {WAIT_TIMEOUT:?}:\n{}", self.output()))
     }
 }
 

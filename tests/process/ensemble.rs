@@ -2,7 +2,7 @@
 //! each direction of a link. Dropping the ensemble kills its servers.
 
 use super::network::Network;
-use super::{PATIENCE, SERVING, Server, free_port};
+use super::{SERVING, Server, WAIT_TIMEOUT, free_port};
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -275,13 +275,13 @@ impl Ensemble {
     }
 
     pub fn wait_for<T>(&mut self, what: &str, probe: impl Fn(&Ensemble) -> Option<T>) -> T {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(found) = probe(self) {
                 return found;
             }
             self.check_alive();
-            assert!(Instant::now() < deadline, "not within {PATIENCE:?}: {what}");
+            assert!(Instant::now() < deadline, "not within {WAIT_TIMEOUT:?}: {what}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }

@@ -29,7 +29,7 @@ pub struct Server {
 }
 
 /// Timeout for any expected condition, generous enough for a loaded machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The line that a server prints once it serves clients and, in an ensemble, is admitted.
 pub const SERVING: &str = "serving clients on";
@@ -130,9 +130,9 @@ impl DerefMut for Server {
     }
 }
 
-/// Calls `probe` until it returns a value. Returns `None` after [`PATIENCE`].
+/// Calls `probe` until it returns a value. Returns `None` after [`WAIT_TIMEOUT`].
 pub fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let found = probe();
         if found.is_some() || Instant::now() >= deadline {
@@ -147,7 +147,7 @@ pub async fn despite_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T,
 where
     F: Future<Output = Result<T, zk::Error>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match request().await {
             Err(zk::Error::ConnectionLoss | zk::Error::Custom(_)) if Instant::now() < deadline => {

@@ -8,7 +8,7 @@ use super::endpoint::AdminEndpoint;
 use super::http_client::{AdminCredentials, AdminRoute, HttpClient};
 use crate::access::ClientSettings;
 use crate::error::CliError;
-use crate::secured::TlsOptions;
+use crate::tls_options::TlsOptions;
 use crate::typed_flags::TypedFlags;
 use clap::Args;
 use falconer_runtime::config::Password;
@@ -33,7 +33,7 @@ pub struct HttpArguments {
     #[command(flatten)]
     port: AdminPort,
     /// Authenticate as the super user, or as a digest user with all permissions on /.
-    #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true, value_parser = crate::secured::password)]
+    #[arg(long, value_name = "digest:USER:PASSWORD", env = "FALCONER_AUTH", hide_env_values = true, value_parser = crate::tls_options::password)]
     auth: Option<Password>,
     #[command(flatten)]
     tls: TlsOptions,

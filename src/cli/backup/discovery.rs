@@ -5,7 +5,7 @@
 
 use super::endpoint::AdminEndpoint;
 use crate::error::CliError;
-use crate::secured::host;
+use crate::tls_options::host;
 use falconer_runtime::admin::status::{AdminListener, ServerStatus};
 use falconer_runtime::survey::{self, SurveyOptions};
 use rustls::ClientConfig;

@@ -1,7 +1,7 @@
 //! Address and TLS settings of one admin port.
 
 use crate::error::CliError;
-use crate::secured::host;
+use crate::tls_options::host;
 use falconer_runtime::survey;
 use rustls::ClientConfig;
 use std::net::TcpStream;

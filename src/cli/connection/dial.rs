@@ -3,7 +3,7 @@
 use crate::access::ClientSettings;
 use crate::error::CliError;
 use crate::login::start_sasl;
-use crate::secured::host;
+use crate::tls_options::host;
 use falconer_client::{ClientStream, SessionError, SessionMachine};
 use falconer_runtime::config::SaslLogin;
 use rustls::ClientConfig;

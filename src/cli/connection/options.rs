@@ -3,7 +3,7 @@
 use super::ClientConnection;
 use crate::access::ClientSettings;
 use crate::error::CliError;
-use crate::secured::{TlsOptions, password};
+use crate::tls_options::{TlsOptions, password};
 use clap::Args;
 use falconer_runtime::config::{Password, SaslLogin};
 

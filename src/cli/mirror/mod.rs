@@ -63,7 +63,7 @@ pub struct Mirror {
     #[arg(long)]
     json: bool,
     /// Like --auth, for the source.
-    #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_SOURCE_AUTH", hide_env_values = true, value_parser = crate::secured::password)]
+    #[arg(long, value_name = "SCHEME:CREDENTIALS", env = "FALCONER_SOURCE_AUTH", hide_env_values = true, value_parser = crate::tls_options::password)]
     source_auth: Vec<Password>,
     /// Like --sasl, for the source.
     #[arg(long, value_name = "USER:PASSWORD|kerberos", env = "FALCONER_SOURCE_SASL", hide_env_values = true)]

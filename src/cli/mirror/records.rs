@@ -9,9 +9,9 @@
 use super::endpoint::MirrorRateLimiter;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::held::own_name;
 use crate::parents::create_parents;
 use crate::path::{below, child};
+use crate::recipes::own_name;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};

@@ -521,12 +521,12 @@ impl Pipeline {
     }
 
     /// Returns when the next iteration is due if no event arrives. A deadline that has already passed is waiting for a completion, and is
-    /// checked again after `patience_ms`.
-    pub fn deadline_ms(&self, now: ClockReading, patience_ms: u64) -> u64 {
+    /// checked again after `timeout_ms`.
+    pub fn deadline_ms(&self, now: ClockReading, timeout_ms: u64) -> u64 {
         if self.is_busy() {
-            return now.ms + patience_ms;
+            return now.ms + timeout_ms;
         }
-        let later = |ms: u64| if ms > now.ms { ms } else { now.ms + patience_ms };
+        let later = |ms: u64| if ms > now.ms { ms } else { now.ms + timeout_ms };
         // Nothing is due before `begin`, which wakes the loop itself.
         let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
         let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));

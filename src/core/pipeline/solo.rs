@@ -297,12 +297,12 @@ impl SoloServer {
 
     /// Applies the published batches on one shard. Returns whether there were any.
     pub fn apply(&mut self, shard: usize) -> bool {
-        let had_news = !self.published[shard].is_empty();
+        let had_commits = !self.published[shard].is_empty();
         if let Some(learners) = self.learners.as_mut().filter(|_| shard + 1 == self.shards.len()) {
             self.published[shard].iter().for_each(|committed| learners.apply(committed));
         }
         self.published[shard].drain(..).for_each(|committed| self.shards[shard].apply(&committed));
-        had_news
+        had_commits
     }
 
     /// Publishes all ordered writes and applies them on every shard.
@@ -319,7 +319,7 @@ impl SoloServer {
                 acted = true;
                 self.perform_action(shard, action);
             }
-            acted |= self.shards[shard].has_arrears();
+            acted |= self.shards[shard].has_event_backlog();
             self.shards[shard].resume();
             if self.stalled.is_none()
                 && let Some(read) = self.shards[shard].next_long_read()

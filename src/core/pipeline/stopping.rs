@@ -31,7 +31,7 @@ impl Pipeline {
         if self.integrity.has_withdrawn() {
             return;
         }
-        if self.node.make_way() {
+        if self.node.transfer_before_shutdown() {
             self.stage = ShutdownStage::HandingOver { stopped_ms: now.ms };
         } else {
             self.dismiss_clients(now.ms);

@@ -216,11 +216,11 @@ impl Preparer {
         Preparer { overlay: Overlay::new(config.hash_key), config, ..Preparer::default() }
     }
 
-    pub(crate) fn view(&self, asker: &RequestContext<'_>, path: &str) -> Option<NodeView> {
+    pub(crate) fn view(&self, context: &RequestContext<'_>, path: &str) -> Option<NodeView> {
         if let Some(proposed) = self.overlay.get(path) {
             return proposed.cloned();
         }
-        let known = asker.state.find(path).map(|node| NodeView {
+        let known = context.state.find(path).map(|node| NodeView {
             version: node.version(),
             aversion: node.aversion(),
             czxid: node.czxid(),
@@ -238,35 +238,35 @@ impl Preparer {
     }
 
     /// Returns NOAUTH unless the client has one of the permissions on the node.
-    pub(crate) fn require(&self, asker: &RequestContext<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
-        self.require_of(asker, &node.acl, need)
+    pub(crate) fn require(&self, context: &RequestContext<'_>, node: &NodeView, need: i32) -> Result<(), Code> {
+        self.require_of(context, &node.acl, need)
     }
 
-    pub(crate) fn require_of(&self, asker: &RequestContext<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
+    pub(crate) fn require_of(&self, context: &RequestContext<'_>, acl: &AclView, need: i32) -> Result<(), Code> {
         if matches!(acl, AclView::Interned(AclId::OPEN)) {
             return Ok(());
         }
-        let allowed = asker.acl_cache.permits(&self.config.auth, acl.list(asker.state), need, asker.ids);
+        let allowed = context.acl_cache.permits(&self.config.auth, acl.list(context.state), need, context.ids);
         if allowed { Ok(()) } else { Err(Code::NO_AUTH) }
     }
 
     /// Whether the client is an operator according to the root ACL as proposed so far.
-    pub(crate) fn is_owner(&self, asker: &RequestContext<'_>) -> bool {
-        let root = self.view(asker, paths::ROOT).expect("a system node always exists");
-        acl::is_owner(root.acl.list(asker.state), asker.ids)
+    pub(crate) fn is_owner(&self, context: &RequestContext<'_>) -> bool {
+        let root = self.view(context, paths::ROOT).expect("a system node always exists");
+        acl::is_owner(root.acl.list(context.state), context.ids)
     }
 
-    fn fix_acl<'r>(&mut self, asker: &RequestContext<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
+    fn fix_acl<'r>(&mut self, context: &RequestContext<'r>, list: &AclList<'r>) -> Result<StoredAcl<'r>, Code> {
         if list.is_open() {
             return Ok(None);
         }
         if let Some(at) = list.null_id_at() {
-            let before = acl::fix_acl(&self.config.auth, list.iter().take(at), asker.ids);
+            let before = acl::fix_acl(&self.config.auth, list.iter().take(at), context.ids);
             return Err(if at == 0 || before.is_ok() { Code::MARSHALLING_ERROR } else { Code::INVALID_ACL });
         }
-        let fixed = acl::fix_acl(&self.config.auth, list.iter(), asker.ids).map_err(|bad| {
+        let fixed = acl::fix_acl(&self.config.auth, list.iter(), context.ids).map_err(|bad| {
             if bad == AclError::TooLong {
-                self.warn(asker, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
+                self.warn(context, "write rejected: ACL exceeds acl_entries_max or acl_bytes_max");
             }
             Code::INVALID_ACL
         })?;
@@ -280,10 +280,10 @@ impl Preparer {
     }
 
     /// Logs a warning, at most once per second over all messages.
-    pub(crate) fn warn(&mut self, asker: &RequestContext<'_>, what: &str) {
-        if asker.time_ms >= self.next_warning_ms {
-            self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
-            tracing::warn!(session = %format_args!("0x{:x}", asker.session), "{what}");
+    pub(crate) fn warn(&mut self, context: &RequestContext<'_>, what: &str) {
+        if context.time_ms >= self.next_warning_ms {
+            self.next_warning_ms = context.time_ms + WARN_EVERY_MS;
+            tracing::warn!(session = %format_args!("0x{:x}", context.session), "{what}");
         }
     }
 
@@ -295,50 +295,50 @@ impl Preparer {
 
     /// Moves the proposals into the returned value, leaving only the settings and statistics.
     pub fn take(&mut self) -> Preparer {
-        std::mem::replace(self, Preparer { quotas: self.quotas.figures_alone(), ..Preparer::new(self.config.clone()) })
+        std::mem::replace(self, Preparer { quotas: self.quotas.usage_only(), ..Preparer::new(self.config.clone()) })
     }
 
     /// Validates a single change or a multi, and records its effects in the overlay.
-    pub fn decide<'r>(&mut self, asker: &RequestContext<'r>, request: &Request<'r>) -> PrepareOutcome<'r> {
+    pub fn decide<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> PrepareOutcome<'r> {
         match request {
-            Request::Multi(ops) => PrepareOutcome::Multi(self.multi(asker, ops)),
-            other => PrepareOutcome::Change(self.change(asker, other)),
+            Request::Multi(ops) => PrepareOutcome::Multi(self.multi(context, ops)),
+            other => PrepareOutcome::Change(self.change(context, other)),
         }
     }
 
     /// Validates one change and records it in the overlay.
-    pub fn change<'r>(&mut self, asker: &RequestContext<'r>, request: &Request<'r>) -> Result<PlannedChange<'r>, Code> {
+    pub fn change<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> Result<PlannedChange<'r>, Code> {
         match request {
-            Request::Create(create) => self.create(asker, opcode::CREATE, create, -1),
-            Request::Create2(create) => self.create(asker, opcode::CREATE2, create, -1),
-            Request::CreateContainer(create) => self.create(asker, opcode::CREATE_CONTAINER, create, -1),
-            Request::CreateTtl(create, ttl_ms) => self.create(asker, opcode::CREATE_TTL, create, *ttl_ms),
-            Request::Delete { path, version } => self.delete(asker, path, *version),
-            Request::SetData { path, data, version } => self.set_data(asker, path, *data, *version),
-            Request::SetAcl { path, acl, version } => self.set_acl(asker, path, acl, *version),
-            Request::Check { path, version } => self.check(asker, path, *version),
-            Request::Extension(extension) => self.extension(asker, extension),
+            Request::Create(create) => self.create(context, opcode::CREATE, create, -1),
+            Request::Create2(create) => self.create(context, opcode::CREATE2, create, -1),
+            Request::CreateContainer(create) => self.create(context, opcode::CREATE_CONTAINER, create, -1),
+            Request::CreateTtl(create, ttl_ms) => self.create(context, opcode::CREATE_TTL, create, *ttl_ms),
+            Request::Delete { path, version } => self.delete(context, path, *version),
+            Request::SetData { path, data, version } => self.set_data(context, path, *data, *version),
+            Request::SetAcl { path, acl, version } => self.set_acl(context, path, acl, *version),
+            Request::Check { path, version } => self.check(context, path, *version),
+            Request::Extension(extension) => self.extension(context, extension),
             other => unreachable!("{other:?} is not a change"),
         }
     }
 
     pub(crate) fn create<'r>(
         &mut self,
-        asker: &RequestContext<'r>,
+        context: &RequestContext<'r>,
         op: i32,
         create: &wire::CreateRequest<'r>,
         ttl_ms: i64,
     ) -> Result<PlannedChange<'r>, Code> {
         check_mode(op, create.mode, ttl_ms, self.config.extended_types_enabled)?;
-        let owner = owner_of(op, create.mode, asker.session, ttl_ms);
-        if asker.owns_nothing && matches!(owner, NodeOwner::Session(_)) {
+        let owner = owner_of(op, create.mode, context.session, ttl_ms);
+        if context.owns_nothing && matches!(owner, NodeOwner::Session(_)) {
             return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
         }
         let requested = &create.path;
         let parent_path = parent_of(requested)?;
-        let acl = self.fix_acl(asker, &create.acl)?;
-        let mut parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
-        self.require(asker, &parent, perm::CREATE)?;
+        let acl = self.fix_acl(context, &create.acl)?;
+        let mut parent = self.view(context, parent_path).ok_or(Code::NO_NODE)?;
+        self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > SEQUENCE_MAX => return Err(Code::SYSTEM_ERROR),
             true => Cow::Owned(format!("{requested}{}", paths::sequential_suffix(parent.creates as i32))),
@@ -347,141 +347,146 @@ impl Preparer {
         if !paths::validate(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        if self.view(asker, &path).is_some() {
+        if self.view(context, &path).is_some() {
             return Err(Code::NODE_EXISTS);
         }
         if is_ephemeral(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(asker, &path) {
-            self.warn(asker, "create rejected: the session has reached the limit on ephemeral nodes");
+        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(context, &path) {
+            self.warn(context, "create rejected: the session has reached the limit on ephemeral nodes");
             return Err(Code::SYSTEM_ERROR);
         }
         let data_bytes = create.data.map_or(0, <[u8]>::len);
         let growth = QuotaDelta { nodes: 1, bytes: data_bytes as i64 };
-        self.check_quota(asker, &path, growth)?;
-        self.grow(asker, &path, growth);
+        self.check_quota(context, &path, growth)?;
+        self.grow(context, &path, growth);
         let owner = owner.raw();
         parent.creates =
             if falconer_wire::mutant!(SequenceFromChildCount) { parent.num_children } else { parent.creates.saturating_add(1) };
         parent.num_children += 1;
-        parent.pzxid = asker.zxid;
+        parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
-        self.overlay.set(parent_path, asker.zxid, Some(parent));
+        self.overlay.set(parent_path, context.zxid, Some(parent));
         let acl_view = proposed_acl(&acl);
         let node = NodeView {
             version: 0,
             aversion: 0,
-            czxid: asker.zxid,
-            mzxid: asker.zxid,
-            pzxid: asker.zxid,
-            ctime_ms: asker.time_ms,
+            czxid: context.zxid,
+            mzxid: context.zxid,
+            pzxid: context.zxid,
+            ctime_ms: context.time_ms,
             creates: 0,
             num_children: 0,
             owner,
-            mtime_ms: asker.time_ms,
+            mtime_ms: context.time_ms,
             data_bytes,
             acl: acl_view,
         };
-        self.overlay.set(&path, asker.zxid, Some(node));
+        self.overlay.set(&path, context.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
         Ok(PlannedChange::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
     /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
-    fn exceeds_ephemeral_limit(&self, asker: &RequestContext<'_>, path: &str) -> bool {
-        let coming = (1 + self.overlay.changes_owned_by(asker.session)) * paths::weight(path) as usize;
-        cost::weight_owned(asker.state, asker.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
+    fn exceeds_ephemeral_limit(&self, context: &RequestContext<'_>, path: &str) -> bool {
+        let coming = (1 + self.overlay.changes_owned_by(context.session)) * paths::weight(path) as usize;
+        cost::weight_owned(context.state, context.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
     }
 
-    pub(crate) fn delete<'r>(&mut self, asker: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
-        let node = self.deletable(asker, path)?;
+    pub(crate) fn delete<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        path: &Cow<'r, str>,
+        version: i32,
+    ) -> Result<PlannedChange<'r>, Code> {
+        let node = self.deletable(context, path)?;
         check_version(node.version, version)?;
         if node.num_children > 0 {
             return Err(Code::NOT_EMPTY);
         }
-        self.remove(asker, path);
+        self.remove(context, path);
         Ok(PlannedChange::Delete { path: path.clone() })
     }
 
     /// Returns the node if its path and its parent's ACL allow the client to delete it.
-    pub(crate) fn deletable(&self, asker: &RequestContext<'_>, path: &str) -> Result<NodeView, Code> {
+    pub(crate) fn deletable(&self, context: &RequestContext<'_>, path: &str) -> Result<NodeView, Code> {
         let parent_path = parent_of(path)?;
         if paths::is_special(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let parent = self.view(asker, parent_path).ok_or(Code::NO_NODE)?;
-        self.require(asker, &parent, perm::DELETE)?;
-        self.view(asker, path).ok_or(Code::NO_NODE)
+        let parent = self.view(context, parent_path).ok_or(Code::NO_NODE)?;
+        self.require(context, &parent, perm::DELETE)?;
+        self.view(context, path).ok_or(Code::NO_NODE)
     }
 
     /// Records the deletion of a node and updates its parent.
-    pub(crate) fn remove(&mut self, asker: &RequestContext<'_>, path: &str) {
-        self.shrink(asker, path);
-        self.leave_parent(asker, path);
-        self.overlay.set(path, asker.zxid, None);
+    pub(crate) fn remove(&mut self, context: &RequestContext<'_>, path: &str) {
+        self.shrink(context, path);
+        self.leave_parent(context, path);
+        self.overlay.set(path, context.zxid, None);
     }
 
     /// Decrements the child count of the node's parent.
-    pub(crate) fn leave_parent(&mut self, asker: &RequestContext<'_>, path: &str) {
-        self.lose_children(asker, parent_of(path).expect("a node's path has a parent"), 1);
+    pub(crate) fn leave_parent(&mut self, context: &RequestContext<'_>, path: &str) {
+        self.lose_children(context, parent_of(path).expect("a node's path has a parent"), 1);
     }
 
-    fn lose_children(&mut self, asker: &RequestContext<'_>, path: &str, children: u32) {
-        let mut parent = self.view(asker, path).expect("a node's parent exists");
+    fn lose_children(&mut self, context: &RequestContext<'_>, path: &str, children: u32) {
+        let mut parent = self.view(context, path).expect("a node's parent exists");
         parent.num_children -= children;
-        parent.pzxid = parent.pzxid.max(asker.zxid);
-        self.overlay.set(path, asker.zxid, Some(parent));
+        parent.pzxid = parent.pzxid.max(context.zxid);
+        self.overlay.set(path, context.zxid, Some(parent));
     }
 
     /// Releases the node's quota usage.
-    fn shrink(&mut self, asker: &RequestContext<'_>, path: &str) {
-        if self.enforces_quotas(asker) {
-            let bytes = self.view(asker, path).map_or(0, |node| node.data_bytes as i64);
-            self.grow(asker, path, QuotaDelta { nodes: -1, bytes: -bytes });
+    fn shrink(&mut self, context: &RequestContext<'_>, path: &str) {
+        if self.enforces_quotas(context) {
+            let bytes = self.view(context, path).map_or(0, |node| node.data_bytes as i64);
+            self.grow(context, path, QuotaDelta { nodes: -1, bytes: -bytes });
         }
     }
 
     fn set_data<'r>(
         &mut self,
-        asker: &RequestContext<'r>,
+        context: &RequestContext<'r>,
         path: &Cow<'r, str>,
         data: Option<&'r [u8]>,
         version: i32,
     ) -> Result<PlannedChange<'r>, Code> {
-        let mut node = self.existing(asker, path, perm::WRITE)?;
+        let mut node = self.existing(context, path, perm::WRITE)?;
         if self.config.lists_members && path == paths::CONFIG {
             return Err(Code::BAD_ARGUMENTS);
         }
         let data_bytes = data.map_or(0, <[u8]>::len);
         let growth = QuotaDelta { nodes: 0, bytes: data_bytes as i64 - node.data_bytes as i64 };
-        self.check_quota(asker, path, growth)?;
+        self.check_quota(context, path, growth)?;
         node.version = check_version(node.version, version)?;
-        self.grow(asker, path, growth);
-        (node.mzxid, node.mtime_ms, node.data_bytes) = (asker.zxid, asker.time_ms, data_bytes);
+        self.grow(context, path, growth);
+        (node.mzxid, node.mtime_ms, node.data_bytes) = (context.zxid, context.time_ms, data_bytes);
         let version = node.version;
-        self.overlay.set(path, asker.zxid, Some(node));
+        self.overlay.set(path, context.zxid, Some(node));
         Ok(PlannedChange::SetData { path: path.clone(), data, version })
     }
 
     /// Returns whether any quota is enforced, which is rarely the case.
-    pub(crate) fn enforces_quotas(&self, asker: &RequestContext<'_>) -> bool {
-        self.config.enforce_quota && asker.state.has_quotas()
+    pub(crate) fn enforces_quotas(&self, context: &RequestContext<'_>) -> bool {
+        self.config.enforce_quota && context.state.has_quotas()
     }
 
-    fn check_quota(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
-        if self.enforces_quotas(asker) { self.quotas.check(asker, path, growth) } else { Ok(()) }
+    fn check_quota(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
+        if self.enforces_quotas(context) { self.quotas.check(context, path, growth) } else { Ok(()) }
     }
 
-    fn grow(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
-        if self.enforces_quotas(asker) {
-            self.quotas.proposed(asker, path, growth);
+    fn grow(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
+        if self.enforces_quotas(context) {
+            self.quotas.proposed(context, path, growth);
         }
     }
 
     fn set_acl<'r>(
         &mut self,
-        asker: &RequestContext<'r>,
+        context: &RequestContext<'r>,
         path: &Cow<'r, str>,
         acl: &AclList<'r>,
         version: i32,
@@ -489,38 +494,38 @@ impl Preparer {
         if !paths::validate(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let mut acl = self.fix_acl(asker, acl)?;
-        let mut node = self.existing(asker, path, perm::ADMIN)?;
+        let mut acl = self.fix_acl(context, acl)?;
+        let mut node = self.existing(context, path, perm::ADMIN)?;
         node.aversion = check_version(node.aversion, version)?;
         if path == paths::ROOT
-            && !self.is_owner(asker)
+            && !self.is_owner(context)
             && let Some(requested) = &mut acl
-            && root_acl::withhold_operator_rights(requested, node.acl.list(asker.state))
+            && root_acl::withhold_operator_rights(requested, node.acl.list(context.state))
         {
-            self.warn(asker, "the ACL of / was set by a client that is not an operator; its new entries grant no operator rights");
+            self.warn(context, "the ACL of / was set by a client that is not an operator; its new entries grant no operator rights");
         }
         node.acl = proposed_acl(&acl);
         let aversion = node.aversion;
-        self.overlay.set(path, asker.zxid, Some(node));
+        self.overlay.set(path, context.zxid, Some(node));
         Ok(PlannedChange::SetAcl { path: path.clone(), acl, aversion })
     }
 
-    fn check<'r>(&mut self, asker: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
-        let node = self.existing(asker, path, perm::READ)?;
+    fn check<'r>(&mut self, context: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
+        let node = self.existing(context, path, perm::READ)?;
         check_version(node.version, version)?;
         Ok(PlannedChange::Check)
     }
 
-    pub(crate) fn existing(&self, asker: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
+    pub(crate) fn existing(&self, context: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
         let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
-        let node = self.view(asker, path).ok_or_else(missing)?;
-        self.require(asker, &node, need)?;
+        let node = self.view(context, path).ok_or_else(missing)?;
+        self.require(context, &node, need)?;
         Ok(node)
     }
 
     /// Validates a multi: either all its changes are recorded, or none.
-    fn multi<'r>(&mut self, asker: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
+    fn multi<'r>(&mut self, context: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
@@ -531,14 +536,14 @@ impl Preparer {
                 codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
                 continue;
             }
-            match self.change(asker, &as_in_multi(request)) {
+            match self.change(context, &as_in_multi(request)) {
                 Ok(change) => {
                     bytes += change.bytes_max();
                     self.weight_removed += change.weight_removed();
                     planned.push(change);
                     // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
                     if bytes > bytes_max {
-                        self.warn(asker, "multi rejected: exceeds the maximum transaction size");
+                        self.warn(context, "multi rejected: exceeds the maximum transaction size");
                     }
                     codes.push(match () {
                         _ if bytes > bytes_max => Code::BAD_ARGUMENTS,
@@ -560,8 +565,8 @@ impl Preparer {
     }
 
     /// Records the deletion of the session's ephemeral nodes, both applied and proposed.
-    pub fn close_session(&mut self, asker: &RequestContext<'_>) {
-        let proposed = self.overlay.owned_by(asker.session);
+    pub fn close_session(&mut self, context: &RequestContext<'_>) {
+        let proposed = self.overlay.owned_by(context.session);
         // Each parent with the number of children it loses. Siblings are usually adjacent.
         let (mut families, mut freed) = (Vec::<(String, u32)>::new(), FreedQuota::default());
         let mut goes = |path: &str| {
@@ -570,12 +575,12 @@ impl Preparer {
                 Some((last, children)) if last == parent => *children += 1,
                 _ => families.push((parent.to_owned(), 1)),
             }
-            if self.enforces_quotas(asker) {
-                freed.add(asker.state, path, || self.view(asker, path).map_or(0, |node| node.data_bytes));
+            if self.enforces_quotas(context) {
+                freed.add(context.state, path, || self.view(context, path).map_or(0, |node| node.data_bytes));
             }
         };
         proposed.iter().for_each(|path| goes(path));
-        asker.state.for_each_ephemeral(asker.session, |path| {
+        context.state.for_each_ephemeral(context.session, |path| {
             if self.overlay.get(path).is_none() {
                 goes(path);
             }
@@ -583,24 +588,24 @@ impl Preparer {
         if families.is_empty() {
             return;
         }
-        families.into_iter().for_each(|(parent, children)| self.lose_children(asker, &parent, children));
-        self.quotas.free(asker, freed);
-        proposed.iter().for_each(|path| self.overlay.set(path, asker.zxid, None));
-        self.overlay.end_session(asker.session, asker.zxid);
+        families.into_iter().for_each(|(parent, children)| self.lose_children(context, &parent, children));
+        self.quotas.free(context, freed);
+        proposed.iter().for_each(|path| self.overlay.set(path, context.zxid, None));
+        self.overlay.end_session(context.session, context.zxid);
     }
 
     /// Plans the deletion of an unused container or expired TTL node. Returns `None` if a proposed change keeps it alive.
-    pub fn reap<'r>(&mut self, asker: &RequestContext<'r>, path: &'r str) -> Option<PlannedChange<'r>> {
-        let node = self.view(asker, path)?;
+    pub fn reap<'r>(&mut self, context: &RequestContext<'r>, path: &'r str) -> Option<PlannedChange<'r>> {
+        let node = self.view(context, path)?;
         let due = match NodeOwner::of(node.owner) {
             NodeOwner::None | NodeOwner::Session(_) => false,
             NodeOwner::Container => true,
-            NodeOwner::Ttl(ttl_ms) => node.mtime_ms.saturating_add(ttl_ms) < asker.time_ms,
+            NodeOwner::Ttl(ttl_ms) => node.mtime_ms.saturating_add(ttl_ms) < context.time_ms,
         };
         if !due || node.num_children > 0 {
             return None;
         }
-        self.remove(asker, path);
+        self.remove(context, path);
         Some(PlannedChange::Delete { path: Cow::Borrowed(path) })
     }
 }

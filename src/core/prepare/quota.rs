@@ -57,14 +57,14 @@ impl<'s> FreedQuota<'s> {
 
 impl QuotaEnforcer {
     /// Returns a copy with the statistics but no proposals.
-    pub fn figures_alone(&self) -> QuotaEnforcer {
+    pub fn usage_only(&self) -> QuotaEnforcer {
         QuotaEnforcer { refused: self.refused.clone(), ..QuotaEnforcer::default() }
     }
 
     /// Returns QUOTAEXCEEDED if `growth` at `path` exceeds a hard limit; exceeding a soft limit is only logged. As in ZooKeeper, a hard
     /// limit overrides the soft one, and a data change that leaves the subtree over its limit is rejected even if it shrinks the node.
-    pub fn check(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
-        let Some(quota) = asker.state.quota(path) else { return Ok(()) };
+    pub fn check(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
+        let Some(quota) = context.state.quota(path) else { return Ok(()) };
         let proposed = self.sums.get(quota.top).copied().filter(|_| !falconer_wire::mutant!(QuotaIgnoresProposals)).unwrap_or_default();
         let (limits, used) = (quota.limits, quota.used);
         let checks = [
@@ -78,8 +78,8 @@ impl QuotaEnforcer {
                 continue;
             }
             let kind = if hard > -1 { "hard" } else { "soft" };
-            if asker.time_ms >= self.next_warning_ms {
-                self.next_warning_ms = asker.time_ms + WARN_EVERY_MS;
+            if context.time_ms >= self.next_warning_ms {
+                self.next_warning_ms = context.time_ms + WARN_EVERY_MS;
                 tracing::warn!(path = %quota.top, resource = %what, usage = wanted, limit, %kind, "quota exceeded");
             }
             if hard > -1 {
@@ -101,16 +101,16 @@ impl QuotaEnforcer {
     }
 
     /// Records a proposed change at `path`.
-    pub fn proposed(&mut self, asker: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
-        if let Some(quota) = asker.state.quota(path) {
+    pub fn proposed(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
+        if let Some(quota) = context.state.quota(path) {
             self.sums.entry(quota.top.into()).or_default().add(growth);
-            self.order.push_back((asker.zxid, quota.top.into(), growth));
+            self.order.push_back((context.zxid, quota.top.into(), growth));
         }
     }
 
     /// Records a proposed bulk deletion.
-    pub fn free(&mut self, asker: &RequestContext<'_>, freed: FreedQuota<'_>) {
-        freed.0.into_iter().for_each(|(top, growth)| self.proposed(asker, top, growth));
+    pub fn free(&mut self, context: &RequestContext<'_>, freed: FreedQuota<'_>) {
+        freed.0.into_iter().for_each(|(top, growth)| self.proposed(context, top, growth));
     }
 
     /// Starts a multi, whose proposals can be rolled back.

@@ -86,11 +86,11 @@ impl ClientIdentities {
     /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
     pub fn is_due_for_log(&mut self, session: i64, now_ms: i64) -> bool {
         let Some(client) = self.by_session.get_mut(&session) else { return false };
-        let is_news = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS);
-        if is_news {
+        let needs_update = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS);
+        if needs_update {
             client.logged_ms = Some(now_ms);
         }
-        is_news
+        needs_update
     }
 
     /// Starts a new leader generation, so that all identities are sent again.

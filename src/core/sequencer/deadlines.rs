@@ -14,7 +14,7 @@ pub enum SessionHolder {
     /// Another server.
     Server(u16),
     /// No live connection.
-    Nobody,
+    Unassigned,
 }
 
 struct SessionTimer {
@@ -85,7 +85,7 @@ impl SessionDeadlines {
         let reported = match holder {
             SessionHolder::Shard(shard) => &mut self.reported_ms[usize::from(shard)],
             SessionHolder::Server(server) => self.servers_reported_ms.entry(server).or_default(),
-            SessionHolder::Nobody => return,
+            SessionHolder::Unassigned => return,
         };
         *reported = (*reported).max(at_ms);
     }
@@ -95,7 +95,7 @@ impl SessionDeadlines {
         match holder {
             SessionHolder::Shard(shard) => self.reported_ms[usize::from(shard)],
             SessionHolder::Server(server) if is_linked(server) => self.servers_reported_ms.get(&server).copied().unwrap_or(0),
-            SessionHolder::Server(_) | SessionHolder::Nobody => session_ms,
+            SessionHolder::Server(_) | SessionHolder::Unassigned => session_ms,
         }
     }
 
@@ -165,7 +165,7 @@ mod tests {
         d.turn(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);
         d.start(2, 100, SessionHolder::Shard(1), 0);
-        d.start(3, 100, SessionHolder::Nobody, 0);
+        d.start(3, 100, SessionHolder::Unassigned, 0);
         d.report(SessionHolder::Shard(0), 100);
         d.report(SessionHolder::Shard(1), 99);
         assert_eq!(due(&mut d, 200), [1, 3]);

@@ -93,14 +93,14 @@ impl Sequencer {
     }
 
     /// Validates a reconfig request and returns the resulting membership.
-    pub(super) fn validate_reconfig(&mut self, asker: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
+    pub(super) fn validate_reconfig(&mut self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
         if !self.config.members.may_change {
             return Err(Code::RECONFIG_DISABLED);
         }
         if self.config.members.configured.is_none() {
             return Err(Code::UNIMPLEMENTED);
         }
-        let current = asker.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
+        let current = context.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
         let current = Members::parse(current).expect("membership was validated before it was proposed");
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
@@ -113,22 +113,23 @@ impl Sequencer {
             .map_err(|bad| bad.to_string())
             .and_then(|members| members.servers().iter().try_for_each(|server| check_addresses(server, &current)).map(|()| members));
         let members = members.map_err(|bad| {
-            self.prepare.warn(asker, &format!("reconfig rejected: invalid membership: {bad}"));
+            self.prepare.warn(context, &format!("reconfig rejected: invalid membership: {bad}"));
             Code::BAD_ARGUMENTS
         })?;
         if !self.zab.are_ids_readable(&members, &current) {
-            self.prepare.warn(asker, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
+            self.prepare
+                .warn(context, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
             return Err(Code::BAD_ARGUMENTS);
         }
         if !self.zab.could_commit(&Ensemble::from(&members)) {
             let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
-            self.prepare.warn(asker, what);
-            if self.prepare.existing(asker, CONFIG, perm::WRITE).is_ok() {
+            self.prepare.warn(context, what);
+            if self.prepare.existing(context, CONFIG, perm::WRITE).is_ok() {
                 self.leadership.expect_leader().requested = Some(members);
             }
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        self.prepare.existing(asker, CONFIG, perm::WRITE)?;
+        self.prepare.existing(context, CONFIG, perm::WRITE)?;
         self.leadership.expect_leader().requested = None;
         Ok(members)
     }
@@ -169,15 +170,15 @@ impl Sequencer {
         }
     }
 
-    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `asker`: session and
+    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `context`: session and
     /// origin of the request.
-    pub(super) fn propose_members(&mut self, zxid: Zxid, wall_ms: i64, mut members: Members, asker: Option<(i64, Origin)>) {
+    pub(super) fn propose_members(&mut self, zxid: Zxid, wall_ms: i64, mut members: Members, context: Option<(i64, Origin)>) {
         members.version = zxid.0;
         let text = members.to_string();
         self.proposals.close(&self.zab);
         self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
         self.proposals.close(&self.zab);
-        self.leadership.expect_leader().reconfig = Some(PendingReconfig { zxid, requester: asker });
+        self.leadership.expect_leader().reconfig = Some(PendingReconfig { zxid, requester: context });
     }
 
     /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
@@ -193,10 +194,10 @@ impl Sequencer {
         if self.zab.wants_renewal() || !matches!(self.zab.standing(), RoleStatus::Leading { .. }) {
             return;
         }
-        if let Some(PendingReconfig { requester: asker, .. }) =
+        if let Some(PendingReconfig { requester: context, .. }) =
             self.leadership.expect_leader().reconfig.take_if(|changing| changing.zxid <= applied)
         {
-            let (session, origin) = asker.unwrap_or_default();
+            let (session, origin) = context.unwrap_or_default();
             let zxid = self.next_zxid();
             self.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
         }

@@ -251,8 +251,8 @@ impl Sequencer {
     }
 
     /// Returns whether the log has a corrupt range that must first be repaired from other servers.
-    pub fn is_mending(&self) -> bool {
-        self.zab.is_mending()
+    pub fn is_repairing(&self) -> bool {
+        self.zab.is_repairing()
     }
 
     /// Returns the next batch that the repair needs.
@@ -354,9 +354,9 @@ impl Sequencer {
 
     // ---- inputs
 
-    /// See [`Zab::make_way`].
-    pub fn make_way(&mut self) -> bool {
-        self.zab.make_way()
+    /// See [`Zab::transfer_before_shutdown`].
+    pub fn transfer_before_shutdown(&mut self) -> bool {
+        self.zab.transfer_before_shutdown()
     }
 
     /// Begins shutdown: nothing more is proposed. Once all proposals have committed, a leader notifies its followers so that they need not
@@ -401,7 +401,7 @@ impl Sequencer {
             let holder = match owner {
                 _ if owner.server != self.server() => SessionHolder::Server(owner.server),
                 _ if owner.boot == self.config.boot && usize::from(owner.shard) < self.config.shards => SessionHolder::Shard(owner.shard),
-                _ => SessionHolder::Nobody,
+                _ => SessionHolder::Unassigned,
             };
             deadlines.start(id, session.timeout_ms, holder, session_ms);
         }

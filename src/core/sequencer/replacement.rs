@@ -29,7 +29,7 @@ impl Sequencer {
     }
 
     /// Drops all session state after the tree was replaced, since the new tree has no sessions.
-    pub fn begin_anew(&mut self) {
+    pub fn forget_sessions(&mut self) {
         self.end_local_sessions();
         self.clients.forget_all();
     }

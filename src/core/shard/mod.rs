@@ -252,7 +252,7 @@ impl Shard {
     }
 
     /// Returns whether any connection may have undelivered events.
-    pub fn has_arrears(&self) -> bool {
+    pub fn has_event_backlog(&self) -> bool {
         self.delivery.has_backlog() || self.readers.has_ready()
     }
 

@@ -89,7 +89,7 @@ struct SimDiskState {
     full: bool,
     /// Number of reads that succeed before one fails.
     read_fails_in: Option<u64>,
-    dice: SimRng,
+    rng: SimRng,
 }
 
 /// A simulated disk of one server. File handles are plain numbers and must not be used after a power cut.
@@ -131,7 +131,7 @@ impl SimDiskState {
         let ops = std::mem::take(&mut self.volatile_names);
         let mut names = std::mem::take(&mut self.durable_names);
         for op in ops {
-            if self.dice.roll().is_multiple_of(2) {
+            if self.rng.roll().is_multiple_of(2) {
                 SimDiskState::apply_name(&mut names, &op);
             }
         }
@@ -144,7 +144,7 @@ impl SimDiskState {
         let volatile = std::mem::take(&mut self.inodes[inode].volatile);
         let mut bytes = std::mem::take(&mut self.inodes[inode].durable);
         for op in volatile {
-            match (self.dice.roll() % 3, &op) {
+            match (self.rng.roll() % 3, &op) {
                 (0, _) => {}
                 (1, _) | (_, VolatileOp::Length(_)) => Inode::apply(&mut bytes, &op),
                 (_, VolatileOp::Write { offset, bytes: new }) => self.tear(&mut bytes, *offset, new),
@@ -157,10 +157,10 @@ impl SimDiskState {
     fn tear(&mut self, bytes: &mut Vec<u8>, offset: u64, new: &[u8]) {
         let mut at = offset as usize;
         for sector in new.chunks(SECTOR) {
-            let kept = match self.dice.roll() % 8 {
+            let kept = match self.rng.roll() % 8 {
                 0..=3 => Some(sector.to_vec()),
                 4 => Some(vec![0; sector.len()]),
-                5 => Some((0..sector.len()).map(|_| self.dice.roll() as u8).collect()),
+                5 => Some((0..sector.len()).map(|_| self.rng.roll() as u8).collect()),
                 _ => None,
             };
             if let Some(kept) = kept {
@@ -195,7 +195,7 @@ impl SimDisk {
             off: false,
             full: false,
             read_fails_in: None,
-            dice: SimRng::new(seed),
+            rng: SimRng::new(seed),
         }))
     }
 
@@ -234,7 +234,7 @@ impl SimDisk {
     /// Cycles the power. `seed` decides which volatile operations survive.
     pub fn power_on(&self, seed: u64) {
         let mut inner = self.0.borrow_mut();
-        inner.dice.stir(seed);
+        inner.rng.stir(seed);
         inner.power_on();
     }
 
@@ -245,7 +245,7 @@ impl SimDisk {
             let mut ops = std::mem::take(&mut inner.inodes[inode].volatile);
             for op in &mut ops {
                 if let VolatileOp::Write { bytes, .. } = op {
-                    bytes.fill_with(|| inner.dice.roll() as u8);
+                    bytes.fill_with(|| inner.rng.roll() as u8);
                 }
                 Inode::apply(&mut inner.inodes[inode].durable, op);
             }
@@ -375,7 +375,7 @@ impl Disk for SimDisk {
         let grows = offset + buf.len() as u64 > inner.inodes[file.0].current.len() as u64;
         let fault = inner.strike(grows)?;
         let done = match fault {
-            Some(DiskFault::Error(_)) => inner.dice.roll() as usize % (buf.len() + 1),
+            Some(DiskFault::Error(_)) => inner.rng.roll() as usize % (buf.len() + 1),
             _ => buf.len(),
         };
         let ops = inner.ops;

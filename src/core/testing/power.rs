@@ -22,19 +22,19 @@ pub fn open<D: Disk>(disk: &D, format: &FormatOptions, formatted: &mut bool) -> 
     }
 }
 
-fn restore_power(disk: &SimDisk, dice: &mut SimRng) {
-    match dice.below(4) {
+fn restore_power(disk: &SimDisk, rng: &mut SimRng) {
+    match rng.below(4) {
         0 => disk.power_on_worst(),
-        _ => disk.power_on(dice.roll()),
+        _ => disk.power_on(rng.roll()),
     }
 }
 
 /// Restores power. Then, repeatedly and with probability one half, cuts it again early in the next startup.
-pub fn on(disk: &SimDisk, dice: &mut SimRng, mut restart: impl FnMut(&SimDisk)) {
-    restore_power(disk, dice);
-    while dice.below(2) == 0 {
-        disk.strike(disk.ops() + 1 + dice.below(8) as u64, DiskFault::PowerCut);
+pub fn on(disk: &SimDisk, rng: &mut SimRng, mut restart: impl FnMut(&SimDisk)) {
+    restore_power(disk, rng);
+    while rng.below(2) == 0 {
+        disk.strike(disk.ops() + 1 + rng.below(8) as u64, DiskFault::PowerCut);
         restart(disk);
-        restore_power(disk, dice);
+        restore_power(disk, rng);
     }
 }

@@ -5,12 +5,12 @@
 //! A transaction that is inconsistent with the state, such as an update of a missing node, is skipped whole, also on log replay. If the
 //! leader is faulty, every server skips it in the same way. If only this server does, its digest differs and `integrity` replaces it.
 
-use super::ahead::{ChangePrefetcher, path_of};
 use super::heap::{Heap, HeapHandle};
 use super::nodes::NodeExtra;
 use super::nodes::{NodeHeader, NodeInit, NodeLocation};
 use super::owner::NodeOwner;
 use super::path::HashedPath;
+use super::prefetch::{ChangePrefetcher, path_of};
 use super::reap::ReapKey;
 use super::removal::Removal;
 use super::session::{SessionRecord, native};

@@ -14,8 +14,8 @@
 //! skipped. Prepare also enforces permissions, versions and quotas; this module only tracks quota usage.
 
 mod acl;
-mod ahead;
 mod apply;
+mod compaction;
 mod digest;
 mod flip;
 mod heap;
@@ -27,6 +27,7 @@ mod nodes;
 mod ordered;
 pub mod owner;
 pub mod path;
+mod prefetch;
 mod quota;
 #[cfg(test)]
 mod quota_tests;
@@ -39,7 +40,6 @@ mod session;
 pub(crate) mod slab;
 pub mod snapshot;
 mod table;
-mod tidy;
 mod trie;
 mod versions;
 mod view;
@@ -78,7 +78,7 @@ pub struct TreeState {
     /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
-    compaction: Option<tidy::CompactionCursor>,
+    compaction: Option<compaction::CompactionCursor>,
     last_parent: apply::LastParent,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,

@@ -2,9 +2,9 @@
 //!
 //! The preconditions are those of `apply`. An overlay records the effect of earlier changes on the few fields that they read.
 
-use super::ahead::{ChangePrefetcher, path_of};
 use super::apply::ApplyResult;
 use super::owner::NodeOwner;
+use super::prefetch::{ChangePrefetcher, path_of};
 use super::view::MEMBERSHIP_VERSION;
 use super::{TreeState, path};
 use falconer_wire::txn::ArchivedChange;
@@ -127,11 +127,11 @@ mod tests {
         applied.has_skipped
     }
 
-    fn random_change(state: &TreeState, dice: &mut SimRng) -> OwnedChange {
-        let path = dice.pick(&PATHS).to_string();
+    fn random_change(state: &TreeState, rng: &mut SimRng) -> OwnedChange {
+        let path = rng.pick(&PATHS).to_string();
         let creates = path::parent(&path).and_then(|parent| state.find(parent)).map_or(0, |parent| parent.creates());
-        let (owner, parent_creates) = (*dice.pick(&[0, 0, 0, 0, 0, 7, 8]), creates + if dice.chance(95) { 1 } else { 2 });
-        match dice.below(10) {
+        let (owner, parent_creates) = (*rng.pick(&[0, 0, 0, 0, 0, 7, 8]), creates + if rng.chance(95) { 1 } else { 2 });
+        match rng.below(10) {
             0..5 => OwnedChange::Create { path, data: None, acl: 0, owner, parent_creates },
             5 | 6 => OwnedChange::Delete { path },
             7 => OwnedChange::DeleteTree { path },
@@ -143,12 +143,12 @@ mod tests {
     /// The oracle is a second tree that applies the same changes one at a time.
     #[test]
     fn a_multi_is_skipped_whole_exactly_if_one_of_its_changes_is_inconsistent() {
-        let (mut dice, mut state, mut oracle) = (SimRng::new(1), TreeState::new(true), TreeState::new(true));
+        let (mut rng, mut state, mut oracle) = (SimRng::new(1), TreeState::new(true), TreeState::new(true));
         assert!(!apply(&mut state, &OwnedOp::CreateSession(7)) && !apply(&mut oracle, &OwnedOp::CreateSession(7)));
         for _ in 0..400 {
             let mut changes = Vec::new();
             while changes.len() < 6 {
-                let change = random_change(&oracle, &mut dice);
+                let change = random_change(&oracle, &mut rng);
                 let is_inconsistent = apply(&mut oracle, &OwnedOp::One(change.clone()));
                 changes.push(change);
                 if is_inconsistent {

@@ -65,7 +65,7 @@ impl Zab {
     }
 
     /// Whether the log is being repaired.
-    pub fn is_mending(&self) -> bool {
+    pub fn is_repairing(&self) -> bool {
         matches!(self.role, ZabRole::Repairing(_))
     }
 

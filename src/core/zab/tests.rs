@@ -627,14 +627,14 @@ fn a_leader_with_a_full_disk_transfers_leadership() {
     net.wait(KEPT_MS);
     let (old, epoch) = net.leader().unwrap();
     net.zab(old).set_full(true);
-    assert!(!net.zab(old).lacks_room(), "the others are a quorum");
+    assert!(!net.zab(old).lacks_disk_space(), "the others are a quorum");
     net.wait(500);
     let (new, later) = net.leader().unwrap();
     assert!(new != old && later == epoch + 1);
     assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Follow { epoch: later, leader: new }));
     net.wait(3 * KEPT_MS);
     assert_eq!(net.leader(), Some((new, later)), "leader stays");
-    assert!(!net.zab(new).lacks_room());
+    assert!(!net.zab(new).lacks_disk_space());
 }
 
 #[test]
@@ -645,11 +645,11 @@ fn leadership_is_not_passed_around_among_full_disks() {
     let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
     net.zab(one).set_full(true);
     net.wait(100);
-    assert!(!net.zab(old).lacks_room(), "two of three disks have space");
+    assert!(!net.zab(old).lacks_disk_space(), "two of three disks have space");
     net.zab(old).set_full(true);
     net.wait(2 * KEPT_MS);
     assert_eq!(net.leader(), Some((old, epoch)), "one server with space is not a quorum");
-    assert!(net.zab(old).lacks_room());
+    assert!(net.zab(old).lacks_disk_space());
     net.zab(one).set_full(false);
     net.wait(500);
     let (new, _) = net.leader().unwrap();
@@ -660,7 +660,7 @@ fn leadership_is_not_passed_around_among_full_disks() {
     net.zab(old).set_full(false);
     net.zab(new).set_full(false);
     net.wait(100);
-    assert!(!net.zab(new).lacks_room(), "the disks have space again");
+    assert!(!net.zab(new).lacks_disk_space(), "the disks have space again");
 }
 
 #[test]
@@ -672,10 +672,10 @@ fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
     net.zab(one).set_full(true);
     net.wait(100);
     net.zab(leader).peer_down(two, 600);
-    assert!(net.zab(leader).lacks_room(), "one of the two running servers has a full disk");
+    assert!(net.zab(leader).lacks_disk_space(), "one of the two running servers has a full disk");
     net.zab(one).set_full(false);
     net.wait(100);
-    assert!(!net.zab(leader).lacks_room(), "no disk is full, however few servers are up");
+    assert!(!net.zab(leader).lacks_disk_space(), "no disk is full, however few servers are up");
 }
 
 #[test]

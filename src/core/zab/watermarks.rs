@@ -271,7 +271,7 @@ impl Zab {
 
     /// Returns the watermark of this disk if its log ends below it. It comes from a peer, or from a superblock that is newer than the log.
     fn own_rollback(&self) -> Option<AckWatermark> {
-        let is_checked = self.disk.is_member() && !self.is_mending();
+        let is_checked = self.disk.is_member() && !self.is_repairing();
         self.watermarks.missed(self.me(), self.log.durable().zxid).filter(|seen| is_checked && seen.incarnation == self.disk.id())
     }
 

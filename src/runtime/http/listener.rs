@@ -6,7 +6,7 @@
 use super::HttpState;
 use crate::admin::web::HttpResponse;
 use crate::os::bind_tcp;
-use crate::shields::HANDSHAKE_RECORD;
+use crate::tls_layer::HANDSHAKE_RECORD;
 use axum::Router;
 use hyper::Request;
 use hyper::body::Incoming;

@@ -27,9 +27,10 @@ struct ElectionResponder {
 }
 
 /// Starts the thread that accepts connections.
-pub fn listen(doors: Arc<ZkLearnerListeners>, server: Arc<ServerShared>, own: u16) -> io::Result<()> {
-    let desk = Arc::new(ElectionResponder { listeners: doors, server, server_id: own, connections: AtomicUsize::new(0) });
-    let accept = move || desk.listeners.accept_loop(&desk.listeners.election, |stream, _| desk.clone().on_connection(stream));
+pub fn listen(listeners: Arc<ZkLearnerListeners>, server: Arc<ServerShared>, own: u16) -> io::Result<()> {
+    let responder = Arc::new(ElectionResponder { listeners, server, server_id: own, connections: AtomicUsize::new(0) });
+    let accept =
+        move || responder.listeners.accept_loop(&responder.listeners.election, |stream, _| responder.clone().on_connection(stream));
     thread::Builder::new().name("election-door".into()).spawn(accept)?;
     Ok(())
 }
@@ -40,12 +41,12 @@ impl ElectionResponder {
             self.connections.fetch_sub(1, Ordering::Relaxed);
             return;
         }
-        let desk = self.clone();
+        let responder = self.clone();
         let talk = move || {
-            if let Err(error) = desk.serve(stream) {
+            if let Err(error) = responder.serve(stream) {
                 tracing::debug!(%error, "election connection of a ZooKeeper learner ended");
             }
-            desk.connections.fetch_sub(1, Ordering::Relaxed);
+            responder.connections.fetch_sub(1, Ordering::Relaxed);
         };
         if thread::Builder::new().name("election".into()).spawn(talk).is_err() {
             self.connections.fetch_sub(1, Ordering::Relaxed);

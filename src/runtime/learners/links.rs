@@ -41,13 +41,13 @@ impl ZkLearnerMailbox {
     fn post(&self, news: ZkLearnerEvent) {
         // The send fails only when the process is exiting.
         let _ = self.to.send(news);
-        self.server.cores[self.core].bell.ring();
+        self.server.cores[self.core].waker.ring();
     }
 }
 
 /// Starts the thread that accepts learners from allowed addresses.
-pub fn listen(doors: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
-    let accept = move || doors.accept_loop(&doors.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Came { stream, from }));
+pub fn listen(listeners: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
+    let accept = move || listeners.accept_loop(&listeners.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Came { stream, from }));
     thread::Builder::new().name("learner-door".into()).spawn(accept)?;
     Ok(())
 }

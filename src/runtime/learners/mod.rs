@@ -73,9 +73,9 @@ impl ZkLearnerListeners {
     }
 
     /// Passes connections from allowed addresses to `take`, until the listeners are shut down.
-    fn accept_loop(&self, door: &TcpListenSocket, take: impl Fn(TcpStream, SocketAddr)) {
+    fn accept_loop(&self, listener: &TcpListenSocket, take: impl Fn(TcpStream, SocketAddr)) {
         while !self.are_shut() {
-            match door.accept() {
+            match listener.accept() {
                 Ok((stream, from)) if self.admit(from.ip()) => take(stream, from),
                 Ok(_) => {}
                 Err(_) => thread::sleep(ACCEPT_RETRY_INTERVAL),
@@ -97,7 +97,7 @@ impl ZkLearnerListeners {
 /// Arguments of the learner thread.
 pub struct ZkLearnerThreadArgs {
     pub ends: ShardChannels,
-    pub doors: ZkLearnerListeners,
+    pub listeners: ZkLearnerListeners,
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
     pub boot: u32,
     pub config: Arc<Config>,
@@ -126,13 +126,13 @@ struct ZkLearnerDriver {
 pub fn spawn(seed: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
-        let ZkLearnerThreadArgs { ends, doors, first_view, boot, config, progress, milestones } = seed;
+        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, progress, milestones } = seed;
         // The core that failed to load the tree reports the error.
         let Ok(view) = first_view.recv() else { return };
         progress.has_loaded(ends.server.now().ms);
         // The main thread receives this unless another core has already failed.
         let _ = milestones.send(LifecycleEvent::Loaded);
-        match ZkLearnerDriver::new(ends, doors, view, boot, &config) {
+        match ZkLearnerDriver::new(ends, listeners, view, boot, &config) {
             Ok(host) => host.run(),
             Err(error) => drop(milestones.send(LifecycleEvent::Failed(error))),
         }
@@ -143,7 +143,7 @@ pub fn spawn(seed: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
 impl ZkLearnerDriver {
     fn new(
         ends: ShardChannels,
-        doors: ZkLearnerListeners,
+        listeners: ZkLearnerListeners,
         view: Arc<TreeView>,
         boot: u32,
         config: &Config,
@@ -157,13 +157,13 @@ impl ZkLearnerDriver {
             greeting_ms: config.ticks_ms(config.replication.init_limit_ticks),
             silence_ms: config.ticks_ms(config.replication.sync_limit_ticks),
         };
-        let (doors, (to, news)) = (Arc::new(doors), mpsc::sync_channel(EVENTS_MAX));
-        doors.quorum.listen(BACKLOG)?;
-        doors.election.listen(BACKLOG)?;
+        let (listeners, (to, news)) = (Arc::new(listeners), mpsc::sync_channel(EVENTS_MAX));
+        listeners.quorum.listen(BACKLOG)?;
+        listeners.election.listen(BACKLOG)?;
         let mailbox = ZkLearnerMailbox { server: ends.server.clone(), core: ends.core, to };
-        links::listen(doors.clone(), mailbox.clone())?;
-        election::listen(doors.clone(), ends.server.clone(), config.server.id)?;
-        tracing::info!(address = %doors.quorum.address(), election_address = %doors.election.address(), "listening for ZooKeeper learners");
+        links::listen(listeners.clone(), mailbox.clone())?;
+        election::listen(listeners.clone(), ends.server.clone(), config.server.id)?;
+        tracing::info!(address = %listeners.quorum.address(), election_address = %listeners.election.address(), "listening for ZooKeeper learners");
         let tick_ms = tick_ms(config);
         let machine = ZkLearners::new(machine_config, view);
         Ok(ZkLearnerDriver {
@@ -176,7 +176,7 @@ impl ZkLearnerDriver {
             next_tick_ms: 0,
             draining: false,
             exiting: false,
-            listeners: doors,
+            listeners,
             server_id: config.server.id,
         })
     }
@@ -243,7 +243,7 @@ impl ZkLearnerDriver {
         let records = self.machine.submits();
         let pipeline = self.ends.server.pipeline_core();
         if !records.is_empty() && self.ends.up.push_all(records) > 0 && pipeline.sleep.claim() {
-            pipeline.bell.ring();
+            pipeline.waker.ring();
         }
     }
 
@@ -267,7 +267,7 @@ impl ZkLearnerDriver {
 
     fn drain_mailbox(&mut self) {
         let server = self.ends.server.clone();
-        for mail in server.cores[self.ends.core].take_mail() {
+        for mail in server.cores[self.ends.core].take_messages() {
             match mail {
                 CoreMessage::Exit => self.exiting = true,
                 CoreMessage::Order(CoreControl::Leave) => {
@@ -295,7 +295,7 @@ impl ZkLearnerDriver {
         let idle_ms = if self.machine.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
         core.sleep.announce();
         if !self.ends.commits.has_news() && !self.ends.downs.has_news() && !self.exiting {
-            core.bell.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
+            core.waker.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
         }
         core.sleep.awake();
     }

@@ -309,7 +309,7 @@ impl Disk for FileDisk {
     fn list(&self) -> Result<Vec<String>, Errno> {
         let mut names = Vec::new();
         for (dir, is_log) in [(&self.data_dir, false), (&self.log_dir, true)] {
-            for entry in self.open_patiently(|| std::fs::read_dir(dir)).map_err(errno)? {
+            for entry in self.open_with_retries(|| std::fs::read_dir(dir)).map_err(errno)? {
                 let entry = entry.map_err(errno)?;
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 if entry.file_type().map_err(errno)?.is_dir() {
@@ -324,7 +324,7 @@ impl Disk for FileDisk {
     }
 
     fn open(&self, name: &str) -> Result<Option<DataFile>, Errno> {
-        match self.open_patiently(|| self.options_for(name).open(self.full_path(name))) {
+        match self.open_with_retries(|| self.options_for(name).open(self.full_path(name))) {
             Ok(file) => Ok(Some(DataFile(file, role_of(name)))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(errno(error)),
@@ -337,7 +337,7 @@ impl Disk for FileDisk {
         if !self.may_create(role) {
             return Err(Errno::ENOSPC);
         }
-        let created = self.open_patiently(|| self.options_for(name).create_new(true).open(self.full_path(name)));
+        let created = self.open_with_retries(|| self.options_for(name).create_new(true).open(self.full_path(name)));
         created.map(|file| DataFile(file, role)).map_err(|error| self.on_write_error(role, errno(error)))
     }
 
@@ -367,7 +367,7 @@ impl Disk for FileDisk {
 
     fn sync_names(&self) -> Result<(), Errno> {
         for dir in [&self.data_dir, &self.log_dir] {
-            self.open_patiently(|| File::open(dir)).and_then(|dir| dir.sync_all()).map_err(errno)?;
+            self.open_with_retries(|| File::open(dir)).and_then(|dir| dir.sync_all()).map_err(errno)?;
         }
         Ok(())
     }

@@ -96,7 +96,7 @@ struct EpollSocket {
 /// A ring that emulates completions on top of epoll.
 pub struct Epoll {
     epoll: OwnedFd,
-    bell: Arc<Waker>,
+    waker: Arc<Waker>,
     /// Client sockets and peer link sockets, by slot. A closed socket's entry stays until the slot is reused.
     sockets: [Vec<EpollSocket>; 2],
     /// Read queue: sockets that have a pending receive and may be readable. Each appears at most once.
@@ -113,14 +113,14 @@ pub struct Epoll {
 }
 
 impl Epoll {
-    pub fn new(bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
+    pub fn new(waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Epoll> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         // Every write to the eventfd triggers an edge, even if the previous one was not read.
-        epoll::add(&epoll, borrow(bell.fd()), epoll::EventData::new_u64(WAKER << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
+        epoll::add(&epoll, borrow(waker.fd()), epoll::EventData::new_u64(WAKER << 60), epoll::EventFlags::IN | epoll::EventFlags::ET)?;
         Ok(Epoll {
             epoll,
-            writer: LogWriterThread::new(bell.clone()),
-            bell,
+            writer: LogWriterThread::new(waker.clone()),
+            waker,
             sockets: [Vec::new(), Vec::new()],
             read_queue: VecDeque::new(),
             ended: VecDeque::new(),
@@ -133,7 +133,7 @@ impl Epoll {
     }
 
     pub fn fd(&self) -> RawFd {
-        self.bell.fd()
+        self.waker.fd()
     }
 
     pub fn wake(&mut self, other: RawFd) {

@@ -168,13 +168,13 @@ fn a_shutdown_ends_receive_and_send(host: IoBackend) {
 }
 
 fn an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it(host: IoBackend) {
-    let bell = Arc::new(Waker::new().unwrap());
-    let mut first = IoRing::new(host, bell.clone(), 4, 1024).unwrap();
+    let waker = Arc::new(Waker::new().unwrap());
+    let mut first = IoRing::new(host, waker.clone(), 4, 1024).unwrap();
     let before = Instant::now();
     first.enter(Some(Duration::from_millis(50))).unwrap();
     assert!(before.elapsed() >= Duration::from_millis(50));
 
-    let ringing = std::thread::spawn(move || bell.ring());
+    let ringing = std::thread::spawn(move || waker.ring());
     until(&mut first, |_, event| matches!(event, IoEvent::Bell).then_some(()));
     ringing.join().unwrap();
 

@@ -67,8 +67,8 @@ pub struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring for the calling thread that is woken by `bell` and has `buffers` receive buffers of `buffer_bytes` each.
-    pub fn new(bell: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
+    /// Creates a ring for the calling thread that is woken by `waker` and has `buffers` receive buffers of `buffer_bytes` each.
+    pub fn new(waker: Arc<Waker>, buffers: u16, buffer_bytes: u32) -> io::Result<Uring> {
         let uring = Uring::builder().build(SQ_ENTRIES)?;
         let provided = ProvidedBuffers::register(&uring, RECEIVE_GROUP, buffers, buffer_bytes)?;
         let mut ring = Uring {
@@ -80,7 +80,7 @@ impl Uring {
             written: Vec::new(),
             short_sends: Vec::new(),
             vectored: VectoredOps::default(),
-            waker: bell,
+            waker,
             waker_count: Box::new(0),
             waker_armed: false,
         };

@@ -424,9 +424,9 @@ impl ClientChecker {
     }
 
     /// Passes a response to a recipe: session, request, error code and record.
-    pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &SimRequest, Code, &[u8]), dice: &mut SimRng) {
+    pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &SimRequest, Code, &[u8]), rng: &mut SimRng) {
         let (session, ask, err, record) = heard;
-        recipe.heard(session, ask, (err, record), &mut self.recipes, &self.model, dice);
+        recipe.heard(session, ask, (err, record), &mut self.recipes, &self.model, rng);
     }
 
     /// Runs the end-of-run checks.

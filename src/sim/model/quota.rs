@@ -28,9 +28,9 @@ fn create(path: &str, data: String) -> SimRequest {
 }
 
 /// Returns a write that keeps the subtree close to its limits.
-pub(crate) fn write(dice: &mut SimRng) -> SimRequest {
-    let (path, data) = (*dice.pick(&[TOP, "/a/w", "/a/x", "/a/y", "/a/z"]), "q".repeat(dice.below(BYTES_MAX as usize / 2)));
-    match dice.below(5) {
+pub(crate) fn write(rng: &mut SimRng) -> SimRequest {
+    let (path, data) = (*rng.pick(&[TOP, "/a/w", "/a/x", "/a/y", "/a/z"]), "q".repeat(rng.below(BYTES_MAX as usize / 2)));
+    match rng.below(5) {
         0 => SimRequest::SetData { path: path.into(), data: Some(data.into_bytes()), version: -1 },
         1 | 2 if path != TOP => SimRequest::Delete { path: path.into(), version: -1 },
         _ => create(path, data),

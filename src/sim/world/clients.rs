@@ -24,8 +24,8 @@ struct SimClientLink {
 }
 
 impl ClientSlot {
-    pub fn new(id: u64, plan: &SimPlan, dice: &mut SimRng) -> ClientSlot {
-        let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, dice);
+    pub fn new(id: u64, plan: &SimPlan, rng: &mut SimRng) -> ClientSlot {
+        let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, rng);
         if plan.is_lastingly_slow() {
             // No request transfers leadership, so every election is the servers' own decision.
             client.swarm = RequestMix::only(&[Create, Ephemeral, Delete, RemoveTree, Set, Get, Sync, Register]);
@@ -59,7 +59,7 @@ impl ClientSlot {
 impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
         let busy_us = if self.plan.is_lastingly_slow() { 200_000 } else { 1000 };
-        let next_us = if self.faults_over { 40_000 } else { busy_us } + self.dice.below(8000) as u64;
+        let next_us = if self.faults_over { 40_000 } else { busy_us } + self.rng.below(8000) as u64;
         self.after(next_us, SimEvent::ClientTurn { client });
         if self.plan.read_only {
             self.visit_read_only();
@@ -79,8 +79,8 @@ impl World {
         if !self.faults_over && awaits_quota {
             slot.client.set_quota(&mut self.checker, now_ms);
         } else if !self.faults_over {
-            for _ in 0..1 + self.dice.below(3) {
-                slot.client.act(&mut self.dice, &mut self.checker, now_ms);
+            for _ in 0..1 + self.rng.below(3) {
+                slot.client.act(&mut self.rng, &mut self.checker, now_ms);
             }
         }
         self.push(client);
@@ -90,10 +90,10 @@ impl World {
     }
 
     fn dial(&mut self, client: usize) {
-        let server = 1 + self.dice.below(usize::from(self.plan.servers())) as u16;
-        let shard = self.dice.below(self.plan.shards);
+        let server = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
+        let shard = self.rng.below(self.plan.shards);
         let mut entropy = [0; 16];
-        entropy[..8].copy_from_slice(&self.dice.roll().to_be_bytes());
+        entropy[..8].copy_from_slice(&self.rng.roll().to_be_bytes());
         let now_ms = self.now_ms();
         let machine = self.machines.get_mut(&server).expect("a machine");
         if machine.paused_until_us > self.now_us {
@@ -131,17 +131,17 @@ impl World {
         if !slot.client.outgoing.is_empty() {
             link.to_server.append(&mut slot.client.outgoing);
             let generation = link.generation;
-            let delay_us = 30 + self.dice.below(300) as u64;
+            let delay_us = 30 + self.rng.below(300) as u64;
             self.after(delay_us, SimEvent::ToServer { client, generation });
         }
     }
 
     pub(super) fn server_receives(&mut self, client: usize, generation: u64) {
-        let cut = self.dice.chance(5);
+        let cut = self.rng.chance(5);
         let (now_ms, quiet) = (self.now_ms(), self.quiet);
         let slot = &mut self.clients[client];
         let Some(link) = slot.link.as_mut().filter(|l| l.generation == generation) else { return };
-        let len = if cut { self.dice.below(link.to_server.len() + 1) } else { link.to_server.len() };
+        let len = if cut { self.rng.below(link.to_server.len() + 1) } else { link.to_server.len() };
         let bytes: Vec<u8> = link.to_server.drain(..len).collect();
         let (server, incarnation, shard, conn) = (link.server, link.incarnation, link.shard, link.conn);
         let more = !link.to_server.is_empty();
@@ -168,7 +168,7 @@ impl World {
         link.to_client.extend_from_slice(bytes);
         link.closing |= close;
         let generation = link.generation;
-        let delay_us = 30 + self.dice.below(300) as u64;
+        let delay_us = 30 + self.rng.below(300) as u64;
         self.after(delay_us, SimEvent::ToClient { client, generation });
     }
 

@@ -24,14 +24,14 @@ impl World {
     pub(super) fn add_consumers(&mut self) {
         for consumer in 0..self.plan.consumers {
             self.checker.expect_consumers();
-            let dice = SimRng::new(self.dice.roll());
-            self.consumers.push(ConsumerSlot { consumer: SimConsumer::new(consumer == 0, &self.checker, dice), link: None });
+            let rng = SimRng::new(self.rng.roll());
+            self.consumers.push(ConsumerSlot { consumer: SimConsumer::new(consumer == 0, &self.checker, rng), link: None });
             self.at(1000, SimEvent::ConsumerTurn { consumer });
         }
     }
 
     pub(super) fn consumer_turn(&mut self, index: usize) {
-        let (now_ms, mut next_us) = (self.now_ms(), 2000 + self.dice.below(8000) as u64);
+        let (now_ms, mut next_us) = (self.now_ms(), 2000 + self.rng.below(8000) as u64);
         let slot = &mut self.consumers[index];
         slot.consumer.behaves = self.faults_over;
         slot.consumer.act(&self.checker, now_ms);
@@ -53,7 +53,7 @@ impl World {
                 }
                 if is_gone {
                     self.consumers[index].link = None;
-                    next_us += if self.faults_over { 0 } else { self.dice.below(300_000) as u64 };
+                    next_us += if self.faults_over { 0 } else { self.rng.below(300_000) as u64 };
                 }
             }
         }
@@ -61,14 +61,14 @@ impl World {
     }
 
     fn dial_consumer(&mut self, index: usize) {
-        let (server, now_ms) = (1 + self.dice.below(usize::from(self.plan.servers())) as u16, self.now_ms());
+        let (server, now_ms) = (1 + self.rng.below(usize::from(self.plan.servers())) as u16, self.now_ms());
         let slot = &mut self.consumers[index];
-        let shard = if slot.consumer.is_watcher() { self.plan.shards } else { self.dice.below(self.plan.shards + 1) };
+        let shard = if slot.consumer.is_watcher() { self.plan.shards } else { self.rng.below(self.plan.shards + 1) };
         let machine = self.machines.get_mut(&server).expect("a machine");
         // A standalone server listens only once it serves.
         let listens = |process: &&mut SimProcess| machine.list.is_some() || process.pipeline.node().serves();
         let Some(process) = machine.process.as_mut().filter(listens).filter(|_| machine.paused_until_us <= self.now_us) else { return };
-        let (peer, entropy) = ("127.0.0.1:1000".parse().expect("an address"), u128::from(self.dice.roll()).to_be_bytes());
+        let (peer, entropy) = ("127.0.0.1:1000".parse().expect("an address"), u128::from(self.rng.roll()).to_be_bytes());
         let Some(conn) = process.shards[shard].replica.accept(peer, ConnectionCounts::default(), entropy) else { return };
         let (place, replays_failed) = ((server, process.incarnation, shard, conn), process.feed.stats().replays_failed);
         slot.link = Some(ConsumerLink { place, replays_failed, partial_frame: Vec::new() });

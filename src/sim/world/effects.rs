@@ -77,7 +77,7 @@ impl World {
         }
         if self.net.is_slow(server, peer, self.now_us) {
             self.send_slowly(server, peer, generation, encoded);
-        } else if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.dice) {
+        } else if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.rng) {
             self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             if matches!(message, Some(PeerMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch) {
                 self.usurp_between(peer, at_us);
@@ -109,7 +109,7 @@ impl World {
     /// Schedules the completion of the pending log write and of each background thread's next task.
     pub(super) fn start_io(&mut self, server: u16) {
         let slow = self.slowness(server);
-        let delay_us = (80 + self.dice.below(200) as u64) * slow;
+        let delay_us = (80 + self.rng.below(200) as u64) * slow;
         let machine = self.machines.get_mut(&server).expect("the machine exists");
         let Some(process) = &mut machine.process else { return };
         let incarnation = process.incarnation;
@@ -122,7 +122,7 @@ impl World {
             let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("the process is running");
             let thread = process.thread(lane);
             if !thread.tasks.is_empty() && !std::mem::replace(&mut thread.busy, true) {
-                let takes_us = if lane == TaskLane::Journal { 2 * delay_us } else { (300 + self.dice.below(2000) as u64) * slow };
+                let takes_us = if lane == TaskLane::Journal { 2 * delay_us } else { (300 + self.rng.below(2000) as u64) * slow };
                 self.after(takes_us, SimEvent::TaskDone { server, incarnation, lane });
             }
         }
@@ -160,8 +160,8 @@ impl World {
             let thread = process.thread(lane);
             let Some(task) = thread.tasks.pop_front() else { return };
             thread.busy = false;
-            thread.worker.piece_bytes = *world.dice.pick(&SNAPSHOT_PIECES);
-            let roll = world.dice.roll();
+            thread.worker.piece_bytes = *world.rng.pick(&SNAPSHOT_PIECES);
+            let roll = world.rng.roll();
             let machine = world.machines.get_mut(&server).expect("the machine exists");
             let fails = lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job);
             if fails {

@@ -233,7 +233,7 @@ impl World {
 
     /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair (A8).
     pub(super) fn quarantine(&mut self, server: u16) {
-        let (mends, machine) = (self.is_mending(server), self.machine(server));
+        let (mends, machine) = (self.is_repairing(server), self.machine(server));
         let has_lost = mends || std::mem::take(&mut machine.put_back);
         // A faulty observer may have had a made-up disk admitted in place of its own.
         assert!(has_lost || self.liars.contains(&server), "A8: server {server} is quarantined although it has lost nothing");
@@ -248,15 +248,15 @@ impl World {
         if self.now_us >= until_us || self.faults_over {
             return (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
         }
-        let peer = 1 + self.dice.below(usize::from(self.plan.servers())) as u16;
+        let peer = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
         let linked = self.machines[&server].process.as_ref().and_then(|process| process.links.current(peer));
         if let Some(generation) = linked.filter(|linked| self.net.generation(server, peer) == Some(*linked)) {
-            let frame = lies::invent(&self.invariants.known(), &mut |n| self.dice.below(n));
-            if let Some(at_us) = self.net.send(server, peer, &frame, self.now_us, &mut self.dice) {
+            let frame = lies::invent(&self.invariants.known(), &mut |n| self.rng.below(n));
+            if let Some(at_us) = self.net.send(server, peer, &frame, self.now_us, &mut self.rng) {
                 self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             }
         }
-        let delay_us = 100 + self.dice.below(10_000) as u64;
+        let delay_us = 100 + self.rng.below(10_000) as u64;
         self.after(delay_us, SimEvent::Lie { server, until_us });
     }
 
@@ -278,12 +278,12 @@ impl World {
     pub(super) fn usurp(&mut self, server: u16, epoch: u32) {
         if self.usurped_until_us > self.now_us && self.usurped_epoch < epoch && !self.faults_over {
             self.usurped_epoch = epoch;
-            if self.dice.chance(50) {
-                self.usurper = Some((server, self.dice.below(7)));
+            if self.rng.chance(50) {
+                self.usurper = Some((server, self.rng.below(7)));
                 return;
             }
-            let most_us = *self.dice.pick(&[3000, 20_000, 60_000, 100_000]);
-            let delay_us = self.dice.below(most_us) as u64;
+            let most_us = *self.rng.pick(&[3000, 20_000, 60_000, 100_000]);
+            let delay_us = self.rng.below(most_us) as u64;
             self.after(delay_us, SimEvent::Depose { server, alone: false });
         }
     }
@@ -291,8 +291,8 @@ impl World {
     /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
     /// one. The other servers lose their unsynced writes.
     pub(super) fn usurp_between(&mut self, server: u16, heard_us: u64) {
-        if self.usurped_until_us > self.now_us && !self.faults_over && self.dice.chance(20) {
-            let delay_us = self.dice.below(60) as u64;
+        if self.usurped_until_us > self.now_us && !self.faults_over && self.rng.chance(20) {
+            let delay_us = self.rng.below(60) as u64;
             self.at(heard_us + delay_us, SimEvent::Depose { server, alone: true });
         }
     }
@@ -303,7 +303,7 @@ impl World {
             Some((server, left)) if *server == to && *left > 0 => *left -= 1,
             Some((server, _)) if *server == to => {
                 self.usurper = None;
-                let delay_us = self.dice.below(60) as u64;
+                let delay_us = self.rng.below(60) as u64;
                 self.after(delay_us, SimEvent::Depose { server: to, alone: false });
             }
             _ => {}
@@ -315,8 +315,8 @@ impl World {
             return;
         }
         let timeout_us = self.plan.election_timeout_ms as usize * 1000;
-        let for_us = (timeout_us / 2 + self.dice.below(3 * timeout_us)) as u64;
-        if alone || self.dice.chance(60) {
+        let for_us = (timeout_us / 2 + self.rng.below(3 * timeout_us)) as u64;
+        if alone || self.rng.chance(60) {
             // Previously partitioned servers return.
             self.net.heal();
         }
@@ -324,7 +324,7 @@ impl World {
             self.cut_off(server, for_us, true, true);
             return (1..=self.plan.voters).filter(|other| *other != server).for_each(|other| self.crash(other, true, 1000));
         }
-        match self.dice.below(6) {
+        match self.rng.below(6) {
             0 => self.crash(server, false, for_us),
             1 => self.crash(server, true, for_us),
             _ => self.cut_off(server, for_us, true, true),
@@ -333,15 +333,15 @@ impl World {
 
     /// During [`SimFault::Interrupt`], kills a server right after it installs a snapshot, or soon afterwards.
     pub(super) fn interrupt(&mut self, server: u16) {
-        if self.interrupted_until_us > self.now_us && self.dice.chance(40) && !self.faults_over {
-            let most_us = *self.dice.pick(&[10, 300, 5000]);
-            let delay_us = self.dice.below(most_us) as u64;
+        if self.interrupted_until_us > self.now_us && self.rng.chance(40) && !self.faults_over {
+            let most_us = *self.rng.pick(&[10, 300, 5000]);
+            let delay_us = self.rng.below(most_us) as u64;
             self.after(delay_us, SimEvent::Die { server });
         }
     }
 
     pub(super) fn die(&mut self, server: u16) {
-        let power = self.dice.chance(50);
+        let power = self.rng.chance(50);
         if !self.faults_over {
             self.crash(server, power, 20_000);
         }
@@ -413,7 +413,7 @@ impl World {
 
     /// Kills the process. With `power`, unsynced writes may be lost in whole or in part.
     pub(super) fn crash(&mut self, server: u16, power: bool, down_us: u64) {
-        let roll = self.dice.roll();
+        let roll = self.rng.roll();
         let machine = self.machine(server);
         let Some(process) = machine.process.take() else { return };
         machine.paused_until_us = 0;
@@ -445,7 +445,7 @@ impl World {
     }
 
     pub(super) fn put_in_empty_disk(&mut self, server: u16, after_damage: bool) {
-        let seed = self.dice.roll();
+        let seed = self.rng.roll();
         let machine = self.machine(server);
         (machine.disk, machine.damaged) = (Rc::new(SimDisk::new(seed)), false);
         self.invariants.wiped(server);

@@ -53,7 +53,7 @@ impl World {
         self.machine(server).list = Some(list);
         if std::mem::take(&mut self.machine(server).is_off) {
             self.after(down_us, SimEvent::Restart { server });
-        } else if self.dice.chance(50) {
+        } else if self.rng.chance(50) {
             self.stop(server, down_us);
         } else {
             self.crash(server, false, down_us);
@@ -111,7 +111,7 @@ impl World {
         assert!(crashes <= 2 || self.faults_over, "L5: one request of server {server} crashes {crashes} leaders");
         self.poison = Poison::Sent { request: id, crashes };
         // A process that writes a core dump is silent, and its links stay open.
-        let exit_us = if self.dice.chance(70) { self.plan.election_timeout_ms * 2000 } else { 0 };
+        let exit_us = if self.rng.chance(70) { self.plan.election_timeout_ms * 2000 } else { 0 };
         self.machine(leader).paused_until_us = self.now_us + exit_us;
         self.after(exit_us, SimEvent::Die { server: leader });
     }

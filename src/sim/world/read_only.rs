@@ -15,10 +15,10 @@ use falconer_wire::response::ReplyHeader;
 impl World {
     /// Visits the first shard of a random server.
     pub(super) fn visit_read_only(&mut self) {
-        let server = 1 + self.dice.below(usize::from(self.plan.servers())) as u16;
+        let server = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
         let committed = self.invariants.last_committed();
-        let seen = *self.dice.pick(&[Zxid::ZERO, committed]);
-        let entropy = u128::from(self.dice.roll()).to_le_bytes();
+        let seen = *self.rng.pick(&[Zxid::ZERO, committed]);
+        let entropy = u128::from(self.rng.roll()).to_le_bytes();
         let machine = self.machines.get_mut(&server).expect("the machine exists");
         let Some(process) = machine.process.as_mut().filter(|_| machine.paused_until_us <= self.now_us) else { return };
         let (incarnation, shard) = (process.incarnation, &mut process.shards[0].replica);

@@ -28,12 +28,12 @@ impl World {
         self.digests.clear();
 
         let (kept, wall_ms) = (survivor.state().applied(), self.clock(server).wall_ms);
-        let [cluster, chain, incarnation] = [(); 3].map(|()| u128::from(self.dice.roll()));
+        let [cluster, chain, incarnation] = [(); 3].map(|()| u128::from(self.rng.roll()));
         let (identity, mut state) = survivor.into_new_ensemble(server, cluster, chain, wall_ms);
-        let (disk, local) = (SimDisk::new(self.dice.roll()), LocalOptions { incarnation, segment_bytes: SEGMENT_BYTES, hash_seed: 0 });
+        let (disk, local) = (SimDisk::new(self.rng.roll()), LocalOptions { incarnation, segment_bytes: SEGMENT_BYTES, hash_seed: 0 });
         recovery::prepare(&disk, SEGMENT_BYTES).expect("an empty disk can be prepared");
         identity.store_state(&disk, local, &mut state).expect("the snapshot can be stored").seal(&disk).expect("the disk works");
-        disk.power_on(self.dice.roll());
+        disk.power_on(self.rng.roll());
         self.machine(server).disk = Rc::new(disk);
 
         self.invariants.recovered(server, kept, identity.position);

@@ -20,8 +20,8 @@ impl World {
         if machine.short_until_us <= self.now_us || self.faults_over {
             return work(&machine.disk);
         }
-        let failing = 1 + self.dice.below(OPERATIONS_MAX) as u64;
-        let fault = DiskFault::Error(*self.dice.pick(&ERRORS));
+        let failing = 1 + self.rng.below(OPERATIONS_MAX) as u64;
+        let fault = DiskFault::Error(*self.rng.pick(&ERRORS));
         machine.disk.strike(machine.disk.ops() + failing, fault);
         let result = work(&machine.disk);
         // Disarms the fault, in case `work` had fewer operations.

@@ -17,8 +17,8 @@ fn ops(seed: u64) -> u64 {
 }
 
 /// Calls [`power::on`] and checks every startup that succeeds.
-fn power_on(disk: &SimDisk, model: &mut LogModel, dice: &mut SimRng) {
-    power::on(disk, dice, |disk| {
+fn power_on(disk: &SimDisk, model: &mut LogModel, rng: &mut SimRng) {
+    power::on(disk, rng, |disk| {
         if let Ok(found) = start(disk, model) {
             model.restart(disk, &found);
         }
@@ -30,15 +30,15 @@ fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) {
     let disk = SimDisk::new(subset);
     disk.strike(at, fault);
     assert!(LogTestServer::run(&disk, &mut model, seed, STEPS).is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
-    let mut dice = SimRng::new(at << 32 | subset);
+    let mut rng = SimRng::new(at << 32 | subset);
     if fault == DiskFault::Kill {
         disk.restart();
         let found = start(&disk, &mut model).unwrap();
         model.restart(&disk, &found);
     }
-    power_on(&disk, &mut model, &mut dice);
+    power_on(&disk, &mut model, &mut rng);
     LogTestServer::run(&disk, &mut model, seed + 100, 12).unwrap();
-    power_on(&disk, &mut model, &mut dice);
+    power_on(&disk, &mut model, &mut rng);
     let found = start(&disk, &mut model).unwrap();
     model.check(&disk, &found);
 }

@@ -17,8 +17,8 @@ fn ops(seed: u64) -> u64 {
 }
 
 /// Calls [`power::on`] and checks every startup that succeeds.
-fn power_on(disk: &SimDisk, model: &mut FollowerLogModel, dice: &mut SimRng) {
-    power::on(disk, dice, |disk| {
+fn power_on(disk: &SimDisk, model: &mut FollowerLogModel, rng: &mut SimRng) {
+    power::on(disk, rng, |disk| {
         if let Ok(found) = start(disk, model) {
             model.restart(disk, &found);
         }
@@ -31,15 +31,15 @@ fn run_scenario(seed: u64, at: u64, fault: DiskFault, subset: u64) -> FollowerLo
     disk.strike(at, fault);
     let run = TestFollower::run(&disk, &mut model, seed, STEPS);
     assert!(run.is_err(), "seed {seed}, operation {at}: {fault:?} went unnoticed");
-    let mut dice = SimRng::new(at << 32 | subset);
+    let mut rng = SimRng::new(at << 32 | subset);
     if fault == DiskFault::Kill {
         disk.restart();
         let found = start(&disk, &mut model).unwrap();
         model.restart(&disk, &found);
     }
-    power_on(&disk, &mut model, &mut dice);
+    power_on(&disk, &mut model, &mut rng);
     TestFollower::run(&disk, &mut model, seed + 100, 40).unwrap();
-    power_on(&disk, &mut model, &mut dice);
+    power_on(&disk, &mut model, &mut rng);
     let found = start(&disk, &mut model).unwrap();
     model.restart(&disk, &found);
     model

@@ -25,7 +25,7 @@ pub enum TransferOutcome {
 impl Zab {
     /// Whether writes that grow the tree must be rejected because too few voters have disk space. For one election timeout after an
     /// election, voters that have not joined yet are assumed to have space.
-    pub fn lacks_room(&self) -> bool {
+    pub fn lacks_disk_space(&self) -> bool {
         let ZabRole::Leader(leader) = &self.role else { return self.full };
         if !self.full && !leader.learners.values().any(|l| l.counts && l.full) {
             return false;
@@ -77,7 +77,7 @@ impl Zab {
     }
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
-    pub fn make_way(&mut self) -> bool {
+    pub fn transfer_before_shutdown(&mut self) -> bool {
         let (now_ms, heir, could) = (self.now_ms, self.best_successor(), self.others_can_lead(Zxid::begin(self.epoch())));
         let Some(leader) = self.leader().filter(|leader| leader.established && could && heir.is_some()) else { return false };
         leader.yielding_since_ms.get_or_insert(now_ms);

@@ -72,7 +72,7 @@ impl FileDisk {
     }
 
     /// Opens a file or a directory. A burst of connections can take every descriptor until the shards have rejected the excess.
-    pub(super) fn open_patiently<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn open_with_retries<T>(&self, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let mut is_reported = false;
         loop {
             let opened = open();

@@ -18,14 +18,14 @@ pub struct LogWriterThread {
     thread: Option<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)>,
     completions: mpsc::Sender<WriteCompletion>,
     written: mpsc::Receiver<WriteCompletion>,
-    bell: Arc<Waker>,
+    waker: Arc<Waker>,
 }
 
 impl LogWriterThread {
-    /// `bell` is signalled after each write.
-    pub fn new(bell: Arc<Waker>) -> LogWriterThread {
+    /// `waker` is signalled after each write.
+    pub fn new(waker: Arc<Waker>) -> LogWriterThread {
         let (ends, written) = mpsc::channel();
-        LogWriterThread { thread: None, completions: ends, written, bell }
+        LogWriterThread { thread: None, completions: ends, written, waker }
     }
 
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
@@ -36,7 +36,7 @@ impl LogWriterThread {
                     tracing::error!(%error, "cannot start the log writer thread");
                     let errno = error.raw_os_error().unwrap_or(libc::EAGAIN);
                     self.completions.send(WriteCompletion { op, errno }).expect("`self` holds the receiver");
-                    return self.bell.ring();
+                    return self.waker.ring();
                 }
             }
         }
@@ -50,7 +50,7 @@ impl LogWriterThread {
 
     fn start(&self) -> io::Result<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)> {
         let (jobs, waiting) = mpsc::channel::<LogWriteJob>();
-        let (ends, bell) = (self.completions.clone(), self.bell.clone());
+        let (ends, waker) = (self.completions.clone(), self.waker.clone());
         let run = move || {
             // Undo the inherited pinning, so that this thread does not compete with the pipeline core.
             if let Err(error) = sys::stay_on(&sys::allowed_cpus()) {
@@ -62,7 +62,7 @@ impl LogWriterThread {
                 drop(frame);
                 // The ring may be gone.
                 let _ = ends.send(written);
-                bell.ring();
+                waker.ring();
             }
         };
         Ok((jobs, std::thread::Builder::new().name("log".into()).spawn(run)?))

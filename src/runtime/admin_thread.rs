@@ -54,7 +54,7 @@ pub fn start(
     identity: Arc<SharedClusterState>,
     config: &Config,
 ) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
-    let (sender, questions) = mpsc::channel::<FourLetterRequest>();
+    let (sender, queries) = mpsc::channel::<FourLetterRequest>();
     server.admin_thread.get_or_init(|| sender.clone());
     let peer_status = config.ensemble.is_some().then(|| start_peer_status(server.clone())).transpose()?;
     let read_only_mode = config.replication.read_only_mode;
@@ -82,7 +82,7 @@ pub fn start(
         history: StatsHistory::default(),
         heaviest: TopTracker::default(),
     };
-    thread::Builder::new().name("questions".into()).spawn(move || {
+    thread::Builder::new().name("admin".into()).spawn(move || {
         sys::give_way();
         let mut next_tick = Instant::now() + TICK;
         loop {
@@ -90,12 +90,12 @@ pub fn start(
                 handler.tick();
                 next_tick = Instant::now() + TICK;
             }
-            let question = match questions.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                Ok(question) => question,
+            let query = match queries.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
+                Ok(query) => query,
                 Err(mpsc::RecvTimeoutError::Timeout) => continue,
                 Err(mpsc::RecvTimeoutError::Disconnected) => return,
             };
-            let FourLetterRequest { asker, word, argument } = question;
+            let FourLetterRequest { asker, word, argument } = query;
             match asker {
                 FourLetterRequester::Client { core, conn, .. }
                     if word == fourletter::PEER_STATUS && peer_status.as_ref().is_some_and(|thread| thread.send((core, conn)).is_ok()) => {}

@@ -27,7 +27,7 @@ enum ConnTransport {
 
 struct TlsLayerSlot {
     conn: ConnId,
-    shield: ConnTransport,
+    transport: ConnTransport,
     /// True while its handshake is queued.
     waits: bool,
 }
@@ -59,7 +59,7 @@ impl TlsLayer {
     /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against it.
     pub fn set_acceptor(&mut self, acceptor: TlsAcceptor) {
         self.acceptor = Some(acceptor);
-        let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.shield, ConnTransport::Tls(_)));
+        let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.transport, ConnTransport::Tls(_)));
         self.to_reverify = sessions.map(|slot| slot.conn).collect();
     }
 
@@ -74,12 +74,12 @@ impl TlsLayer {
         if conn.slot() >= self.slots.len() {
             self.slots.resize_with(conn.slot() + 1, || None);
         }
-        let shield = match port {
+        let transport = match port {
             PortTransport::Plain => ConnTransport::Plain,
             PortTransport::Either => ConnTransport::Unknown,
             PortTransport::Tls => self.session(),
         };
-        self.slots[conn.slot()] = Some(TlsLayerSlot { conn, shield, waits: false });
+        self.slots[conn.slot()] = Some(TlsLayerSlot { conn, transport, waits: false });
     }
 
     fn session(&self) -> ConnTransport {
@@ -94,28 +94,28 @@ impl TlsLayer {
 
     /// Returns true if the connection is known to be plaintext.
     pub fn is_plain(&self, conn: ConnId) -> bool {
-        matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { shield: ConnTransport::Plain, .. }))
+        matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Plain, .. }))
     }
 
     /// Returns true if the connection uses TLS.
     pub fn is_tls(&self, conn: ConnId) -> bool {
-        matches!(self.slots.get(conn.slot()), Some(Some(TlsLayerSlot { shield: ConnTransport::Tls(_), .. })))
+        matches!(self.slots.get(conn.slot()), Some(Some(TlsLayerSlot { transport: ConnTransport::Tls(_), .. })))
     }
 
     fn session_of(&mut self, conn: ConnId) -> Option<&mut TlsSession> {
         match self.slots[conn.slot()].as_mut()? {
-            TlsLayerSlot { conn: own, shield: ConnTransport::Tls(session), .. } if *own == conn => Some(session),
+            TlsLayerSlot { conn: own, transport: ConnTransport::Tls(session), .. } if *own == conn => Some(session),
             _ => None,
         }
     }
 
     /// Processes bytes received on a connection that is not known to be plaintext.
     pub fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> TlsInput<'a> {
-        if matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { shield: ConnTransport::Unknown, .. })) {
+        if matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Unknown, .. })) {
             let is_tls = bytes.first() == Some(&HANDSHAKE_RECORD);
             self.insert(conn, if is_tls { PortTransport::Tls } else { PortTransport::Plain });
         }
-        let Some(TlsLayerSlot { shield: ConnTransport::Tls(session), waits, .. }) = &mut self.slots[conn.slot()] else {
+        let Some(TlsLayerSlot { transport: ConnTransport::Tls(session), waits, .. }) = &mut self.slots[conn.slot()] else {
             return TlsInput::Text(bytes);
         };
         self.plaintext.clear();

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::control::{CoreHandle, CoreMessage};
 use crate::os::listener::{ListenError, TcpListenSocket};
-use crate::shields::PortTransport;
+use crate::tls_layer::PortTransport;
 use std::fmt;
 
 /// Bound sockets that refuse connections until `open` is called.
