@@ -11,17 +11,20 @@ const PARTS_MAX: usize = 1024;
 #[derive(Clone)]
 pub enum LogWriteBuffer {
     Batch(Arc<Batch>),
-    /// Consecutive batches, and their concatenated frames once [`LogWriteBuffer::bytes`] has needed them.
-    Batches(Arc<[Arc<Batch>]>, Arc<OnceLock<AlignedBuf>>),
+    /// Too many consecutive batches for a vectored write, and their concatenated frames.
+    Batches(Arc<[Arc<Batch>]>, Arc<AlignedBuf>),
     /// A segment header or a durability mark.
     Block(Arc<AlignedBuf>),
+    /// Consecutive batches, and their concatenated frames once [`LogWriteBuffer::bytes`] has needed them.
+    Vectored(Arc<[Arc<Batch>]>, Arc<OnceLock<AlignedBuf>>),
 }
 
 impl LogWriteBuffer {
     pub(super) fn of(batches: &[Arc<Batch>]) -> LogWriteBuffer {
         match batches {
             [one] => LogWriteBuffer::Batch(one.clone()),
-            _ => LogWriteBuffer::Batches(batches.into(), Arc::default()),
+            _ if batches.len() <= PARTS_MAX => LogWriteBuffer::Vectored(batches.into(), Arc::default()),
+            _ => LogWriteBuffer::Batches(batches.into(), Arc::new(join(batches))),
         }
     }
 
@@ -29,7 +32,7 @@ impl LogWriteBuffer {
     pub fn batches(&self) -> &[Arc<Batch>] {
         match self {
             LogWriteBuffer::Batch(batch) => std::slice::from_ref(batch),
-            LogWriteBuffer::Batches(batches, _) => batches,
+            LogWriteBuffer::Batches(batches, _) | LogWriteBuffer::Vectored(batches, _) => batches,
             LogWriteBuffer::Block(_) => &[],
         }
     }
@@ -37,7 +40,7 @@ impl LogWriteBuffer {
     /// Returns the buffers of a vectored write. They do not move while this value exists.
     pub fn parts(&self) -> Vec<&[u8]> {
         match self {
-            LogWriteBuffer::Batches(batches, _) if batches.len() <= PARTS_MAX => batches.iter().map(|batch| batch.frame()).collect(),
+            LogWriteBuffer::Vectored(batches, _) => batches.iter().map(|batch| batch.frame()).collect(),
             _ => vec![self.bytes()],
         }
     }
@@ -53,17 +56,18 @@ impl LogWriteBuffer {
     pub fn bytes(&self) -> &[u8] {
         match self {
             LogWriteBuffer::Batch(batch) => batch.frame(),
-            LogWriteBuffer::Batches(_, joined) => joined.get_or_init(|| self.join()),
-            LogWriteBuffer::Block(bytes) => bytes,
+            LogWriteBuffer::Vectored(batches, joined) => joined.get_or_init(|| join(batches)),
+            LogWriteBuffer::Batches(_, bytes) | LogWriteBuffer::Block(bytes) => bytes,
         }
     }
+}
 
-    fn join(&self) -> AlignedBuf {
-        let (mut bytes, mut end) = (AlignedBuf::with_capacity(self.byte_count()), 0);
-        for frame in self.batches().iter().map(|batch| batch.frame()) {
-            bytes[end..end + frame.len()].copy_from_slice(frame);
-            end += frame.len();
-        }
-        bytes
+fn join(batches: &[Arc<Batch>]) -> AlignedBuf {
+    let frames = batches.iter().map(|batch| batch.frame());
+    let (mut bytes, mut end) = (AlignedBuf::with_capacity(frames.clone().map(<[u8]>::len).sum()), 0);
+    for frame in frames {
+        bytes[end..end + frame.len()].copy_from_slice(frame);
+        end += frame.len();
     }
+    bytes
 }
