@@ -292,7 +292,8 @@ def test_a_restore_that_does_not_fit_is_rejected_before_it_is_committed(memory_l
             client.delete(f"/n{number}")
     restore = run("restore", backup, "--everything", "--yes", "--http", url)
     assert restore.returncode == 1 and "lack the memory" in restore.stderr, restore.stderr + server.log()
-    assert "restore rejected" in server.log()
+    # The larger backup already exceeds the tree's limit while it is staged.
+    assert ("restore rejected" if limit_mib == 128 else "tree memory exceeds") in server.log()
     with session(server) as client:
         assert not client.exists("/zookeeper/restore") or client.get_children("/zookeeper/restore") == []
     server.kill()
