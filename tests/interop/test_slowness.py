@@ -4,6 +4,7 @@ Only the first test runs by default. `.ci/long slowness` runs all of them, and `
 """
 
 import contextlib
+import json
 import os
 import shutil
 import signal
@@ -11,11 +12,13 @@ import threading
 import time
 
 import pytest
+import servers
 import timing
 import wire
 from kazoo.client import KazooState
 from sessions import end, frozen_later, kazoo_client
 from slow_links import SlowEnsemble, Speed, slow_down_fsync
+from test_loadgen import loadgen
 
 MEGABYTE = b"x" * 1_000_000
 
@@ -180,6 +183,21 @@ def test_a_follower_that_is_paused_keeps_its_leader_and_its_clients(make, client
     writer.join()
     assert_undisturbed(ensemble, client, epoch)
     assert "was silent" not in follower.log()
+
+
+@long
+def test_five_overloaded_servers_keep_their_leader_and_their_clients(stack, client_of):
+    """The servers and 100 pipelining clients share two CPUs."""
+    cpus = os.sched_getaffinity(0)
+    stack.callback(os.sched_setaffinity, 0, cpus)
+    os.sched_setaffinity(0, sorted(cpus)[:2])
+    ensemble = servers.Ensemble(5, {**servers.QUICK, "tickTime": 2000}, apache=servers.ORACLE)
+    stack.callback(ensemble.remove)
+    client = client_of(followers(ensemble.start())[0])
+    epoch = epoch_of_next_write(client)
+    run = json.loads(loadgen("write", "--server", ensemble.hosts, "-c", 100, "-o", 100, "-t", 2, "-d", 60, "--json"))
+    assert run["ops"] > 0 and (run["errors"], run["disconnects"]) == (0, 0), ensemble.logs()
+    assert_undisturbed(ensemble, client, epoch)
 
 
 @long
