@@ -14,6 +14,8 @@ use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
+mod disks;
+mod failover;
 mod relays;
 mod slowness;
 
@@ -475,99 +477,6 @@ fn a_newer_version_is_used_once_all_servers_support_it() {
     );
 }
 
-/// Makes `server` notice that the leader is down.
-fn miss(net: &mut ZabTestNet, server: u16, leader: u16) {
-    let now_ms = net.now_ms;
-    net.zab(server).peer_down(leader, now_ms);
-    net.settle();
-}
-
-/// The survivor that notices first is rejected by the other, which still considers the leader alive.
-#[test]
-fn a_dead_leader_is_replaced_within_two_heartbeats_in_any_detection_order() {
-    for phase in 0..40 {
-        let (mut net, old, epoch, mut others) = led(1000 + 10 * phase);
-        others.rotate_left(phase as usize % 2);
-        net.cut = BTreeSet::from([old]);
-        miss(&mut net, others[0], old);
-        net.wait(10 * (phase / 4));
-        miss(&mut net, others[1], old);
-        net.wait(100);
-        let leads = |id: &u16| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { epoch: later, .. } if later == epoch + 1);
-        assert!(others.iter().any(leads), "phase {phase}: {others:?}");
-    }
-}
-
-/// After a restart two followers may have no connection yet when their leader dies.
-#[test]
-fn survivors_that_connect_late_do_not_split_the_vote() {
-    let (mut net, old, epoch, others) = led(500);
-    let (a, b) = (others[0], others[1]);
-    net.cut = BTreeSet::from([old]);
-    [(a, b), (b, a), (a, old), (b, old)].into_iter().for_each(|(one, other)| miss(&mut net, one, other));
-    net.wait(110);
-    let now_ms = net.now_ms;
-    [(a, b), (b, a)].into_iter().for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
-    net.settle();
-    assert_eq!(net.zab(b).standing(), RoleStatus::Leading { epoch: epoch + 1, established: true });
-}
-
-#[test]
-fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
-    let (mut net, old, epoch, others) = led(500);
-    net.stuck.extend(&others);
-    net.propose(old, Zxid::new(epoch, 1));
-    net.settle();
-    net.cut = BTreeSet::from([old]);
-    others.iter().for_each(|id| miss(&mut net, *id, old));
-    net.wait(60);
-    let leads = |net: &ZabTestNet| others.iter().any(|id| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { .. }));
-    assert!(!leads(&net), "a server reports only durable state");
-    net.stuck.clear();
-    net.settle();
-    assert!(leads(&net));
-}
-
-#[test]
-fn a_peer_that_connects_during_a_round_gets_a_pre_vote() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    let asked = |zab: &mut Zab| match zab.next_effect() {
-        Some(ZabEffect::Send { peer, message }) => match PeerMessage::decode(&message.head[4..]).unwrap() {
-            PeerMessage::PreVote { round, .. } => Some((peer, round)),
-            _ => None,
-        },
-        _ => None,
-    };
-    let zab = net.zab(1);
-    zab.peer_down(3, 0);
-    zab.tick(0);
-    let (peer, round) = asked(zab).unwrap();
-    assert_eq!((peer, asked(zab)), (2, None));
-    zab.peer_up(3, version::NEWEST, 20);
-    assert_eq!(asked(zab), Some((3, round)));
-}
-
-#[test]
-fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(1000);
-    let (leader, _) = net.leader().unwrap();
-    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    let last = net.zab(one).appended();
-    let heard_ms = net.now_ms;
-    let mut ask = |at_ms| {
-        net.zab(two).receive(one, PeerMessage::PreVote { round: at_ms, last, members: Zxid::ZERO, ended: 0 }, at_ms);
-        let Some(ZabEffect::Send { message, .. }) = net.zab(two).next_effect() else { panic!("a pre-vote gets a response") };
-        matches!(PeerMessage::decode(&message.head[4..]).unwrap(), PeerMessage::PreVoteReply { granted: true, .. })
-    };
-    assert!(!ask(heard_ms + 140), "a few heartbeats may be late");
-    assert!(ask(heard_ms + 200));
-    let behind = LogPosition::default();
-    net.zab(two).receive(one, PeerMessage::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
-    assert_eq!(net.zab(two).standing(), RoleStatus::Looking, "the requester's log is shorter, so this server campaigns");
-    assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
-}
-
 #[test]
 fn a_follower_that_stops_acknowledging_is_disconnected() {
     for full in [false, true] {
@@ -618,83 +527,6 @@ fn a_follower_reconnects_when_its_sync_stalls() {
     assert!(heard(stall_ms + 50).is_none(), "it happens only once");
 }
 
-/// Long enough for a leader to attempt a leadership transfer.
-const KEPT_MS: u64 = 2000;
-
-#[test]
-fn a_leader_with_a_full_disk_transfers_leadership() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(KEPT_MS);
-    let (old, epoch) = net.leader().unwrap();
-    net.zab(old).set_full(true);
-    assert!(!net.zab(old).lacks_disk_space(), "the others are a quorum");
-    net.wait(500);
-    let (new, later) = net.leader().unwrap();
-    assert!(new != old && later == epoch + 1);
-    assert_eq!(net.servers[&old].changes.last(), Some(&RoleChange::Follow { epoch: later, leader: new }));
-    net.wait(3 * KEPT_MS);
-    assert_eq!(net.leader(), Some((new, later)), "leader stays");
-    assert!(!net.zab(new).lacks_disk_space());
-}
-
-#[test]
-fn leadership_is_not_passed_around_among_full_disks() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(KEPT_MS);
-    let (old, epoch) = net.leader().unwrap();
-    let (one, two) = (1 + old % 3, 1 + (old + 1) % 3);
-    net.zab(one).set_full(true);
-    net.wait(100);
-    assert!(!net.zab(old).lacks_disk_space(), "two of three disks have space");
-    net.zab(old).set_full(true);
-    net.wait(2 * KEPT_MS);
-    assert_eq!(net.leader(), Some((old, epoch)), "one server with space is not a quorum");
-    assert!(net.zab(old).lacks_disk_space());
-    net.zab(one).set_full(false);
-    net.wait(500);
-    let (new, _) = net.leader().unwrap();
-    assert!(new == one || new == two);
-    [one, two].iter().for_each(|server| net.zab(*server).set_full(true));
-    net.wait(2 * KEPT_MS);
-    assert_eq!(net.leader().unwrap().0, new, "all disks are full");
-    net.zab(old).set_full(false);
-    net.zab(new).set_full(false);
-    net.wait(100);
-    assert!(!net.zab(new).lacks_disk_space(), "the disks have space again");
-}
-
-#[test]
-fn growth_is_rejected_without_a_quorum_of_disks_with_space() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, _) = net.leader().unwrap();
-    let (one, two) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    net.zab(one).set_full(true);
-    net.wait(100);
-    net.zab(leader).peer_down(two, 600);
-    assert!(net.zab(leader).lacks_disk_space(), "one of the two running servers has a full disk");
-    net.zab(one).set_full(false);
-    net.wait(100);
-    assert!(!net.zab(leader).lacks_disk_space(), "no disk is full, however few servers are up");
-}
-
-#[test]
-fn a_stalled_log_is_detected() {
-    let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
-    net.wait(500);
-    let (leader, epoch) = net.leader().unwrap();
-    let follower = 1 + leader % 3;
-    net.wait(500);
-    assert_eq!(net.zab(follower).log_stalls_ms(), 0, "no batch is queued for the log");
-    net.stalled = BTreeSet::from([follower]);
-    net.propose(leader, Zxid::new(epoch, 1));
-    net.wait(700);
-    assert!((680..=700).contains(&net.zab(follower).log_stalls_ms()));
-    net.stalled.clear();
-    net.settle();
-    assert_eq!(net.zab(follower).log_stalls_ms(), 0);
-}
-
 #[test]
 fn a_vote_is_given_once_and_survives() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
@@ -722,71 +554,6 @@ fn a_vote_is_given_once_and_survives() {
     assert_eq!(granted(net.zab(1).next_effect()), Some((2, true)));
     net.zab(1).receive(3, call(5), now_ms);
     assert_eq!(granted(net.zab(1).next_effect()), Some((3, false)));
-}
-
-#[test]
-fn a_replaced_disk_follows_and_does_not_count() {
-    let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
-    let mut net = ZabTestNet::new(3, 0, |id| {
-        if id == 1 {
-            let fresh = ZabStartState::fresh(99);
-            return ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, ..fresh };
-        }
-        start(&history, 1)
-    });
-    [2, 3].iter().for_each(|id| net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]);
-    net.cut = BTreeSet::from([2]);
-    net.wait(2000);
-    assert_eq!(net.leader(), None, "two of three servers are not a quorum if one has a new disk");
-    net.cut.clear();
-    net.wait(2000);
-    let (leader, epoch) = net.leader().unwrap();
-    assert_ne!(leader, 1);
-    let before = net.zab(leader).committed();
-    net.cut = BTreeSet::from([5 - leader]);
-    net.propose(leader, Zxid::new(epoch, 1));
-    net.settle();
-    assert_eq!(net.zab(leader).committed(), before, "its acknowledgement does not commit");
-}
-
-#[test]
-fn a_replaced_disk_counts_again_after_admission() {
-    let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
-    let mut net = ZabTestNet::new(3, 0, |id| {
-        if id == 1 {
-            let fresh = ZabStartState::fresh(99);
-            return ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, incarnation: 5, ..fresh };
-        }
-        start(&history, 1)
-    });
-    [2, 3].iter().for_each(|id| net.servers.get_mut(id).unwrap().log = vec![Arc::new(batch(Zxid::begin(1), 0, Zxid::ZERO))]);
-    net.wait(1000);
-    let (leader, epoch) = net.leader().unwrap();
-    assert_eq!(net.zab(leader).next_admission(), Some((1, 5)));
-    assert_eq!(net.zab(leader).next_admission(), None, "it happens only once");
-    let counts = |net: &mut ZabTestNet| net.zab(leader).learners().iter().find(|l| l.server == 1).unwrap().counts;
-    net.wait(100);
-    assert!(!counts(&mut net), "the admission is not committed yet");
-    assert!(net.zab(1).awaits_admission());
-    net.zab(1).admitted();
-    net.settle();
-    assert!(counts(&mut net) && !net.zab(1).awaits_admission());
-    net.cut = BTreeSet::from([5 - leader]);
-    let next = Zxid::new(epoch, 1);
-    net.propose(leader, next);
-    net.settle();
-    assert_eq!(net.zab(leader).committed(), next, "its acknowledgement commits");
-}
-
-#[test]
-fn a_server_that_quarantined_corrupt_data_does_not_bootstrap() {
-    let after_damage = |member| {
-        let fresh = ZabStartState::fresh(7);
-        ZabStartState { promise: EpochPromise { member, ..fresh.promise }, after_damage: !member, ..fresh }
-    };
-    let mut net = ZabTestNet::new(3, 0, |id| after_damage(id != 1));
-    net.wait(2000);
-    assert_eq!(net.leader(), None, "all logs are empty, but one server knows that a history exists");
 }
 
 #[test]

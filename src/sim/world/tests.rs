@@ -1,0 +1,171 @@
+//! Short simulator runs for `cargo test`.
+
+use super::*;
+use crate::plan::WorkloadFocus;
+
+/// Rare code paths that the test's seeds must reach.
+const RARE: &[&str] = &[
+    "apply stage returns the tree",
+    "batch replicated before the leader logs it",
+    "clients of a deposed leader wait for the next leader",
+    "committed batch held for earlier responses",
+    "corrupt log repaired",
+    "disk quarantined for lost acknowledged writes",
+    "edited server list proposed",
+    "election started",
+    "ensemble bootstrapped by a majority",
+    "follower times out its leader",
+    "leader renews its epoch",
+    "leadership transferred by a removed voter",
+    "leadership transferred to a chosen successor",
+    "learner served from the log on disk",
+    "local session upgraded",
+    "membership record appended",
+    "observer leaves its relay",
+    "observer replicates from a relay",
+    "peer snapshot installed",
+    "protocol version upgraded",
+    "read error at startup",
+    "request deferred behind a large transaction",
+    "requests in flight abandoned",
+    "requests in flight resubmitted to the next leader",
+    "server with a new disk readmitted",
+    "sync by diff",
+    "sync by snapshot",
+    "sync by truncation",
+    "tree replaced",
+];
+/// Code paths that need more seeds than the test has time for.
+const RAREST: &[&str] = &[
+    "log repair abandoned",
+    "committed batches held during a tree replacement",
+    "corrupt files quarantined at startup",
+    "corrupt server reloads its files",
+    "corrupt server resynchronises",
+    "ensemble stops after losing a quorum of disks",
+    "follower reconnects after a stalled sync",
+    "follower with a stalled log disconnects its clients",
+    "lagging relay withdraws its offer",
+    "leader steps down because its disk lags",
+    "leadership transfer elected a different server",
+    "leadership transferred because of a full disk",
+    "learner disconnected for stalled acknowledgements",
+    "local snapshot abandoned for a peer snapshot",
+    "membership record truncated",
+    "newest copy elected by all voters",
+    "observer times out its relay",
+    "peer snapshot preempts a tree replacement",
+    "staged batch discarded for a peer snapshot",
+    "read-only client served",
+    "write exceeds a quota",
+    "promoted observer recalled from its relay",
+    "reconfiguration blocked by lost disks",
+    "requests in flight abandoned because the same server leads again",
+    "requests in flight abandoned after two leader crashes",
+    "server exits after a corrupt read",
+    "snapshot found corrupt while sending",
+    "snapshot of a corrupt tree discarded",
+    "standalone history becomes an ensemble",
+    "unlogged proposals discarded on loss of leadership",
+];
+
+#[test]
+fn many_seeds_keep_every_promise_and_take_rare_paths() {
+    falconer_wire::marks::take_hits();
+    let mut total = SimClientStats::default();
+    (160..220).for_each(|seed| total.add(&run(SimPlan::of_seed(seed)).tally));
+    assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
+    let hits = falconer_wire::marks::take_hits();
+    let missed: Vec<&str> = RARE.iter().copied().filter(|name| !hits.contains_key(name)).collect();
+    let unlisted: Vec<&&str> = hits.keys().filter(|name| !RARE.contains(name) && !RAREST.contains(name)).collect();
+    assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
+}
+
+/// Runs three voters and five clients with a single fault after one second.
+fn one_fault(seed: u64, fault: SimFault, end_ms: u64) -> SimReport {
+    run(SimPlan {
+        seed,
+        story: None,
+        voters: 3,
+        observers: 0,
+        shards: 1,
+        clients: 5,
+        consumers: 0,
+        quota: false,
+        read_only: false,
+        tunes: false,
+        focus: WorkloadFocus::Everything,
+        duration_ms: end_ms,
+        events_max: 200_000,
+        election_timeout_ms: 300,
+        counter_max: u32::MAX >> 1,
+        snapshot_txns: 100_000,
+        drift_ppm: 0,
+        tight: false,
+        small_writes: false,
+        offloads: false,
+        linearizable_reads: false,
+        local_sessions: false,
+        relays: false,
+        reconfigures: false,
+        founded: false,
+        upgrades: false,
+        spares: 0,
+        wildcards: false,
+        rollback_protection: false,
+        scrubs: false,
+        faults: vec![(1000, fault)],
+    })
+}
+
+fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> SimReport {
+    one_fault(seed, SimFault::SlowDisk { server: 0, factor, for_ms }, end_ms)
+}
+
+/// Requests sent to a partitioned leader are answered once it follows the next leader.
+#[test]
+fn clients_of_a_deposed_leader_keep_their_connections() {
+    falconer_wire::marks::take_hits();
+    let epochs: u64 = (0..20).map(|seed| one_fault(seed, SimFault::Isolate { server: 0, for_ms: 700 }, 2500).epochs).sum();
+    let hits = falconer_wire::marks::take_hits();
+    assert!(epochs >= 40 && hits.contains_key("clients of a deposed leader wait for the next leader"), "{epochs} epochs, {hits:?}");
+    assert!(!hits.contains_key("requests in flight abandoned"), "{hits:?}");
+}
+
+/// D21: the followers' disks commit batches that the leader's disk is late with.
+#[test]
+fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
+    let (mut usual, mut slow) = (0, 0);
+    for seed in 5..15 {
+        let before = slow_leader(seed, 1, 800, 1000).batches;
+        usual += slow_leader(seed, 1, 800, 1800).batches - before;
+        slow += slow_leader(seed, 1000, 800, 1800).batches - before;
+    }
+    assert!(slow > usual / 2, "{usual} batches as usual, and {slow} with a slow disk");
+}
+
+/// A leader whose disk stays slow steps down, and the ensemble continues after one election.
+#[test]
+fn a_leader_whose_disk_lags_hands_over() {
+    let before = slow_leader(5, 1, 1, 1000);
+    let after = slow_leader(5, 20_000, 4000, 4500);
+    assert!(after.epochs > before.epochs, "{before:?} {after:?}");
+    assert!(after.batches > 2 * before.batches, "{before:?} {after:?}");
+}
+
+/// A graceful stop of a leader or a follower leaves no committed request without a response.
+#[test]
+fn a_graceful_stop_leaves_no_request_unanswered() {
+    let unanswered = |server, fault: fn(u16, u64) -> SimFault| -> u64 {
+        (0..4).map(|seed| one_fault(seed, fault(server, 300), 1500).judged.unanswered).sum()
+    };
+    for server in 0..=3 {
+        assert_eq!(unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }), 0, "server {server}");
+    }
+    assert!(unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0, "clients have requests in flight");
+}
+
+#[test]
+fn a_seed_is_deterministic() {
+    assert_eq!(run(SimPlan::of_seed(42)), run(SimPlan::of_seed(42)));
+}
