@@ -159,8 +159,8 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("AdoptsAnyList", 70),
     ("DialsOldAddresses", 479),
     ("ReplicatesListenAddress", 52),
-    ("ResendsWithoutLimit", 104),
-    ("CountsOnlyClosedLinks", 104),
+    ("ResendsWithoutLimit", 173),
+    ("CountsOnlyClosedLinks", 173),
     ("RecoversOnlyKnownCommits", 15),
     ("RecoveryKeepsClusterId", 31),
     ("RecoveryReusesEpochs", 86),
@@ -191,6 +191,3 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("ComparesDifferentZxids", 3),
     ("CorruptServerAlwaysQuarantines", 38),
 ];
-
-/// Mutants that need thousands of seeds, and for which no seed or plan is recorded. A single search of all mutants leaves them out.
-pub const WITHOUT_KNOWN_SEED: &[&str] = &["TrustsAnotherConnection"];

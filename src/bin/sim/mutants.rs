@@ -2,7 +2,7 @@
 
 use super::{SimArgs, fail};
 use falconer::marks;
-use falconer::sim::mutants::{MUTANTS, NOTICED_BY, WITHOUT_KNOWN_SEED};
+use falconer::sim::mutants::{MUTANTS, NOTICED_BY};
 use falconer::sim::regressions::{self, Regression};
 use std::path::Path;
 use std::process::Command;
@@ -34,12 +34,8 @@ struct MutantDetection {
 
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
 pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
-    let (mut survivors, mut skipped) = (Vec::new(), Vec::new());
+    let mut survivors = Vec::new();
     for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
-        if WITHOUT_KNOWN_SEED.contains(name) && args.mutant.is_none() && args.repeats == 1 {
-            skipped.push(*name);
-            continue;
-        }
         if let Some(file) = detecting_plan(name).filter(|_| args.repeats == 1 && args.collect.is_none()) {
             println!("{name} detected by the plan {file}: {what}");
             continue;
@@ -63,8 +59,8 @@ pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
             survivors.push(*name);
         }
     }
-    let detected = MUTANTS.len() - survivors.len() - skipped.len();
-    println!("{detected} of {} mutants detected; survivors: {survivors:?}; not searched: {skipped:?}", MUTANTS.len());
+    let detected = MUTANTS.len() - survivors.len();
+    println!("{detected} of {} mutants detected; survivors: {survivors:?}", MUTANTS.len());
     std::process::exit(i32::from(!survivors.is_empty()));
 }
 
