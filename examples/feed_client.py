@@ -38,6 +38,8 @@ def follow(urls: list[str], path: str, position: str | None) -> Iterator[Event]:
     """Yields every event after `position` once and in order. Without a position, starts with a snapshot."""
     query = urllib.parse.urlencode({"path": path, "from": "snapshot"}, quote_via=urllib.parse.quote)
     is_connected = True
+    # Servers that no longer have the position. Another one may retain more history.
+    rejecting: set[str] = set()
     for url in itertools.cycle(urls):
         failure = "the stream ended"
         request = urllib.request.Request(f"{url}/api/feed?{query}", headers={"Last-Event-ID": position} if position else {})
@@ -45,11 +47,14 @@ def follow(urls: list[str], path: str, position: str | None) -> Iterator[Event]:
             with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
                 for event in parse(response):
                     position, is_connected = event.position, True
+                    rejecting.clear()
                     yield event
         except urllib.error.HTTPError as error:
             if error.code == 410:
-                raise PositionLost(json.load(error)["error"]) from None
-            if error.code not in (429, 503):
+                rejecting.add(url)
+                if rejecting == set(urls):
+                    raise PositionLost(json.load(error)["error"]) from None
+            elif error.code not in (429, 503):
                 raise
             failure = str(error)
         except (OSError, http.client.HTTPException) as error:

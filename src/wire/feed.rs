@@ -263,7 +263,7 @@ pub enum FeedError {
     OtherEnsemble,
     #[error("the position is not in this ensemble's history, which ends at zxid {newest}")]
     NotInHistory { newest: Zxid },
-    #[error("the consumer stopped reading its snapshot")]
+    #[error("the consumer read its snapshot too slowly")]
     SnapshotStalled,
     /// The position may still be valid. Retry on another server.
     #[error("this server cannot read its history at the moment")]

@@ -289,6 +289,39 @@ def test_missed_events_precede_the_response_to_set_watches(make_server, replay):
     assert watcher.take_events()[-1] == (wire.DELETED, "/r/child")
 
 
+def test_a_client_that_freezes_during_a_replay_loses_its_session(make_server):
+    server = make_server(REPLAY).start()
+    client, watcher = connect(server.port), wire.open_session(server.port, timeout_ms=4000)
+    path = client.create("/" + "x" * 2000)
+    watcher.create("/lock", flags=wire.EPHEMERAL)
+    seen, hello = watcher.call(wire.ADD_WATCH, string(path) + i32(0)).zxid, watcher.hello
+    watcher.close()
+    # More events than the sockets can buffer.
+    for _ in range(20):
+        client.multi(*[(wire.SET_DATA, wire.set_data_record(path, b""))] * 200)
+    frozen = wire.open_session(server.port, session=hello.session, password=hello.password, last_zxid=seen, timeout_ms=4000)
+    frozen.send(wire.SET_WATCHES2, wire.set_watches_record(seen, [], [], [], [path], []), xid=-8)
+    wire.eventually(lambda: not client.exists("/lock"))
+
+
+def test_the_watermark_is_found_across_snapshots(make_server):
+    server = make_server({**REPLAY, "tickTime": 100, "snapCount": 10, "autopurge.snapRetainCount": 100}).start()
+    client, watcher = connect(server.port), wire.open_session(server.port, timeout_ms=1500)
+    seen = watcher.call(wire.ADD_WATCH, string("/") + i32(1)).zxid
+    client.create("/early")
+    # Long enough for three delivery marks, with several snapshots between them.
+    deadline = time.monotonic() + 12
+    while time.monotonic() < deadline:
+        client.set_data("/", b"")
+        watcher.take_events()
+        time.sleep(0.05)
+    watcher.close()
+    client.create("/missed")
+    server.kill()
+    events = restore_watches(server.start().port, watcher.hello, seen, recursive=["/"]).take_events()
+    assert events[-1] == (wire.CREATED, "/missed") and (wire.CREATED, "/early") not in events
+
+
 def test_the_watermark_bounds_repeats_even_after_a_restart(make_server):
     server = make_server({**REPLAY, "tickTime": 100}).start()
     client, watcher = connect(server.port), wire.open_session(server.port, timeout_ms=800)

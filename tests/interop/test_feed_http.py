@@ -99,7 +99,7 @@ def test_progress_advances_an_idle_consumer(served):
 
 def test_an_invalid_or_foreign_start_is_an_error(served, make_server):
     server, _ = served
-    for query in ("", "path=app", "path=/a/", "path=/&from=yesterday", "path=/&recursive=1"):
+    for query in ("", "path=app", "path=/a/", "path=/&from=yesterday", "path=/&recursive=1", "path=/" + "x" * 4096):
         assert request(server, "GET", f"/api/feed?{query}").status == 400, query
     assert request(server, "GET", "/api/feed?path=/", {"Last-Event-ID": "7"}).status == 400
     foreign = Stream(wait_until_ready(make_server(with_admin_port()).start()), "path=/")

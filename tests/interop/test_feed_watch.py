@@ -104,6 +104,8 @@ def test_an_unusable_start_is_an_error_and_keeps_the_checkpoint(server, tmp_path
         checkpoint.write_text(content)
         done = watch(server.hosts, path, "--checkpoint", checkpoint)
         assert (done.returncode, checkpoint.read_text()) == (code, content) and message in done.stderr, done
+    checkpoint.write_text(foreign)
+    assert "is the checkpoint of" in watch(f"{server.hosts}/chroot", "/a", "--checkpoint", checkpoint).stderr
     assert watch(server.hosts, "/a", "--from", "yesterday").returncode == 2
     assert watch(server.hosts, "/a", "--checkpoint", tmp_path / "absent" / "at").returncode == 1
     assert watch(f"127.0.0.1:{servers.free_port()}", "/a", "--from", "now").returncode == 75

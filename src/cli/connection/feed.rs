@@ -72,16 +72,24 @@ impl FeedOptions {
         self
     }
 
-    /// Connects to the first reachable server and requests the feed. An invalid start is reported by the consumer's first call.
-    pub fn open(&self, start: FeedStart) -> Result<FeedConsumer, ConsumerError> {
+    /// Returns the path on the server, which includes the chroot.
+    pub(crate) fn full_path(&self) -> Result<String, ConsumerError> {
         let path = path::node(&self.path).map_err(|why| ConsumerError::Invalid(format!("{}: {why}", self.path)))?;
+        let (_, chroot) = split_chroot(&self.access.server);
+        Ok(if chroot.is_empty() { path } else { path::join(chroot, &path) })
+    }
+
+    /// Connects to the first reachable server and requests the feed. An invalid start is reported by the consumer's first call. A feed
+    /// that starts now includes every write that is sent after this returns.
+    pub fn open(&self, start: FeedStart) -> Result<FeedConsumer, ConsumerError> {
+        let path = self.full_path()?;
         let (servers, chroot) = split_chroot(&self.access.server);
         let dialer = Dialer::new(servers, &self.access).map_err(consumer_error)?;
         if dialer.tls.is_none() && self.requires_tls {
             return Err(ConsumerError::Invalid("the TLS settings name no trust store".into()));
         }
         let mut consumer = FeedConsumer {
-            options: FeedOptions { path: if chroot.is_empty() { path } else { path::join(chroot, &path) }, ..self.clone() },
+            options: FeedOptions { path, ..self.clone() },
             dialer,
             cursor: FeedCursor::new(start, chroot),
             connection: None,
@@ -91,6 +99,14 @@ impl FeedOptions {
             error: None,
         };
         consumer.connection = Some(consumer.connect().map_err(consumer_error)?);
+        // Until the first position arrives, a reconnect would move the start.
+        while start == FeedStart::Now && !consumer.cursor.has_events() && consumer.error.is_none() {
+            if let Err(error) = consumer.poll(POLL_INTERVAL)
+                && let Some(reason) = consumer.on_failure(error)
+            {
+                return Err(ConsumerError::Unreachable(reason));
+            }
+        }
         Ok(consumer)
     }
 }

@@ -89,11 +89,12 @@ impl HoldCommand for WatchArgs {
 
 impl WatchArgs {
     fn follow(&self) -> Result<u8, CliError> {
-        let checkpoint = self.checkpoint.as_ref().map(|file| Checkpoint::lock(file, &self.path, self.recursive)).transpose()?;
-        let saved = checkpoint.as_ref().map(Checkpoint::load).transpose()?.flatten();
-        let (start, skip) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), 0));
         let options = FeedOptions::with_access(self.to.access()?, &self.path).recursive(self.recursive);
         let options = options.timeout(Duration::from_secs(self.to.timeout_s().into()));
+        let path = options.full_path().map_err(|error| feed_error(error, false))?;
+        let checkpoint = self.checkpoint.as_ref().map(|file| Checkpoint::lock(file, &path, self.recursive)).transpose()?;
+        let saved = checkpoint.as_ref().map(Checkpoint::load).transpose()?.flatten();
+        let (start, skip) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), 0));
         let mut feed = options.open(start).map_err(|error| feed_error(error, saved.is_some()))?;
         FeedHandler::new(&self.program.words, self.json, checkpoint)?.run(&mut feed, start, skip, self.once)
     }

@@ -12,6 +12,7 @@ use crate::log::snapshot;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::feed::FeedError;
 use falconer_wire::zxid::Zxid;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Maximum number of spans. The least recently used one is dropped first.
@@ -125,13 +126,15 @@ impl<D: Disk> FeedArchive<D> {
 
     /// Searches the spans from the newest back to the one that holds `after`.
     fn find_watermark(&mut self, source: &ArchiveSource, session: i64, after: Zxid, now_ms: u64) -> Result<ArchiveOutcome, SpanError> {
-        let starts = self.starts(source)?;
+        // The last two marks are often in different spans, and spans can overlap.
+        let (starts, mut marks) = (self.starts(source)?, BTreeSet::new());
         for &start in starts.iter().rev().filter(|start| **start < source.end()) {
             if !self.spans.iter().any(|(span, _)| span.start == start) {
                 self.rebuild(source, &starts, start, now_ms)?;
             }
             self.touch(start, now_ms);
-            let watermark = self.spans.last().and_then(|(span, _)| span.watermarks.get(session));
+            marks.extend(self.spans.last().expect("the span was just used").0.watermarks.last_marks(session));
+            let watermark = marks.iter().nth_back(1).copied();
             if watermark.is_some() || start <= after {
                 return Ok(ArchiveOutcome::Watermark(watermark));
             }

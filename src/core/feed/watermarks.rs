@@ -24,6 +24,11 @@ impl Watermarks {
         self.marks.get(&session)?.0
     }
 
+    /// Returns the session's last two marks, or as many as it has.
+    pub fn last_marks(&self, session: i64) -> impl Iterator<Item = Zxid> {
+        self.marks.get(&session).into_iter().flat_map(|(previous, newest)| previous.iter().chain([newest]).copied())
+    }
+
     pub fn remove(&mut self, session: i64) {
         self.marks.remove(&session);
     }

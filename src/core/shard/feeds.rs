@@ -23,8 +23,9 @@ use falconer_wire::request::Request;
 use falconer_wire::response;
 
 const PROGRESS_DEFAULT_MS: u64 = 1000;
-/// A snapshot holds an old version of the tree, so it ends if its consumer takes no message for this long.
+/// A snapshot holds an old version of the tree, so it ends if its consumer falls this far behind [`SNAPSHOT_BYTES_PER_MS_MIN`].
 const SNAPSHOT_STALL_MS: u64 = 60_000;
+const SNAPSHOT_BYTES_PER_MS_MIN: u64 = 100;
 /// Maximum number of nodes visited for one snapshot message.
 const SNAPSHOT_NODES_MAX: u64 = 1000;
 /// Size of a change without its path and data.
@@ -147,7 +148,8 @@ impl Shard {
         };
         *work += message.len() as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         if !message.is_empty() {
-            consumer.sent_ms = self.now_ms;
+            let earned_ms = if consumer.snapshot.is_some() { message.len() as u64 / SNAPSHOT_BYTES_PER_MS_MIN } else { self.now_ms };
+            consumer.sent_ms = self.now_ms.min(consumer.sent_ms + earned_ms);
             if consumer.credit_bytes < i64::MAX {
                 consumer.credit_bytes -= message.len() as i64 - 4;
             }

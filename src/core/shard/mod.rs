@@ -206,7 +206,7 @@ impl Shard {
         self.enforce_queued_limit();
         self.tick_readers();
         // The pings of a waiting connection may be queued behind its delayed request.
-        for id in self.scheduler.waiting_conns().chain(self.long_reads.waiting_conns()).chain(self.replays.waiting_conns()) {
+        for id in self.scheduler.waiting_conns().chain(self.long_reads.waiting_conns()).chain(self.replays.waiting_conns(&self.readers)) {
             if let Some(conn) = self.conns.get_mut(id).filter(|conn| conn.phase == ConnPhase::Open) {
                 self.sessions.touch(conn, now_ms);
             }

@@ -53,6 +53,11 @@ pub(super) struct ReaderQueue {
 }
 
 impl ReaderQueue {
+    /// Whether the reader waits for its client to take output.
+    pub fn is_blocked(&self, reader: Reader) -> bool {
+        self.blocked.contains(&reader)
+    }
+
     pub fn wake(&mut self, reader: Reader) {
         self.ready.insert(reader);
     }

@@ -10,7 +10,7 @@
 use super::Shard;
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::events::send_event;
-use super::readers::{Reader, ReaderWait};
+use super::readers::{Reader, ReaderQueue, ReaderWait};
 use super::scheduler::WaitReason;
 use super::session_table::SessionTable;
 use crate::acl::identities::AclResultCache;
@@ -134,9 +134,9 @@ impl Replays {
         replay.error = (!std::mem::take(&mut replay.needs_watermark)).then_some(error);
     }
 
-    /// Returns the connections that wait for a replay.
-    pub fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.running.keys().copied()
+    /// Returns the connections whose replay waits for the server. One that waits for its client must not keep the session alive.
+    pub fn waiting_conns(&self, readers: &ReaderQueue) -> impl Iterator<Item = ConnId> {
+        self.running.keys().copied().filter(|id| !readers.is_blocked(Reader::Replay(*id)))
     }
 }
 
@@ -189,6 +189,8 @@ impl Shard {
 
     /// Sends the next events, and no further transaction once they take `room` bytes.
     pub(super) fn run_replay(&mut self, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
+        // The client has taken output, and its pings are queued behind the setWatches2.
+        self.sessions.touch(conn, self.now_ms);
         let Shard { replays, history, readers, config, metrics, audit, .. } = self;
         let Some(Replay { watches, cursor, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
             return ReaderWait::Nothing;

@@ -97,6 +97,7 @@ fn unavailable(why: impl Display) -> HttpResponse {
 fn rejection(code: Code) -> HttpResponse {
     match code {
         Code::NO_AUTH => HttpResponse::refusal(403, "The node's ACL denies read access."),
+        Code::BAD_ARGUMENTS => HttpResponse::refusal(400, "The path is too long."),
         Code::SYSTEM_ERROR => HttpResponse::refusal(429, "This server has reached its limit on watches."),
         code => unavailable(code.name()),
     }

@@ -71,6 +71,17 @@ fn a_stalled_snapshot_ends() {
 }
 
 #[test]
+fn a_trickling_snapshot_ends() {
+    let mut server = SoloServer::new();
+    let clients @ [consumer, writer] = [server.session(0), server.session(1)];
+    ["/a", "/b", "/c"].into_iter().for_each(|path| drop(server.call(writer, &create(path))));
+    request(&mut server, consumer, start("/", FeedStart::Snapshot, 1));
+    wait(&mut server, clients, 40_000);
+    assert_eq!(request(&mut server, consumer, FeedRequest::Credit { bytes: 150 }).1.len(), 1);
+    assert_eq!(decode(&wait(&mut server, clients, 22_000)[0]), FeedMessage::Error(FeedError::SnapshotStalled));
+}
+
+#[test]
 fn the_watch_limits_apply() {
     let bounds = ShardLimits { watches_per_connection_max: 0, ..ShardLimits::default() };
     let mut server =
