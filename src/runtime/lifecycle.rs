@@ -186,6 +186,8 @@ pub fn restart(why: &str) -> ! {
     // The new program inherits this thread's affinity, and would otherwise run on one CPU.
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())
+        // An upgrade may have replaced the file. The link still leads to the running version.
+        .map(|program| if program.exists() { program } else { "/proc/self/exe".into() })
         .map(|program| Command::new(program).args(RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect())).exec());
     give_up(&error.unwrap_or_else(|error| error))
 }

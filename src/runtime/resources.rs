@@ -145,6 +145,8 @@ impl ResourcePlan {
             BASE_BYTES + cores * CORE_BYTES + 2 * proposed_bytes + 2 * waiting_bytes + feed_bytes + memory_bytes / OVERHEAD_DIVISOR;
         let rest_bytes = memory_bytes.saturating_sub(own_bytes).max(memory_bytes / 4);
         let eighth = rest_bytes / 4 / 8;
+        // A snapshot is one file, and can be larger than its tree.
+        let tree_share = (rest_bytes / 4 * 3).min(system.file_bytes / 2);
 
         let has_executors = cores * (EXECUTOR_LOCKED_BYTES + RING_LOCKED_BYTES) <= system.locked_bytes / EXECUTOR_DIVISOR
             && cores * EXECUTOR_DESCRIPTORS * EXECUTOR_DIVISOR <= system.descriptors / EXECUTOR_DIVISOR;
@@ -174,7 +176,7 @@ impl ResourcePlan {
             system,
             memory_bytes,
             own_bytes,
-            tree_bytes: if limits.tree_bytes_max == 0 { rest_bytes / 4 * 3 } else { limits.tree_bytes_max },
+            tree_bytes: if limits.tree_bytes_max == 0 { tree_share } else { limits.tree_bytes_max },
             own_descriptors,
             connections: connections.min(system.descriptors - own_descriptors),
             sessions,

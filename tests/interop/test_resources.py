@@ -116,6 +116,11 @@ def test_a_hopeless_limit_is_reported_at_startup_and_by_doctor(make_server, limi
     assert doctor.returncode == 1 and any(line.startswith("BAD") and remedy in line for line in doctor.stdout.splitlines())
 
 
+def test_the_tree_fits_in_the_largest_file(make_server):
+    server = make_server(SETTINGS, prefix=["prlimit", f"--fsize={80 * MIB}"]).start()
+    assert metric(server, "tree_limit_bytes") == 40 * MIB
+
+
 # ---- address space and locked memory
 
 

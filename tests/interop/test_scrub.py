@@ -5,6 +5,7 @@ acknowledged write may be lost. The cases with release 0.1.0 need FALCONER_OTHER
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import threading
@@ -15,6 +16,7 @@ from pathlib import Path
 import pytest
 import servers
 import wire
+from admin_client import request, token, wait_until_ready, with_admin_port
 from kazoo.exceptions import KazooException
 from sessions import end, kazoo_client
 
@@ -297,3 +299,21 @@ def test_a_corrupt_snapshot_of_the_old_release_is_bypassed_at_startup(make_serve
     upgrade(server)
     wire.eventually(server.serves)
     assert read(server) == VALUE and list(server.data_dir.glob("corrupt-snapshot.*"))
+
+
+def test_a_corrupt_tree_is_not_exported_in_zookeepers_format(make_server):
+    server = wait_until_ready(scrub_every(make_server(with_admin_port()), RARELY_MS).start())
+    create_victim(server)
+    flip(server)
+    response = request(server, "GET", "/commands/snapshot?streaming=true", token(server))
+    assert response.status == 500 and b"corrupt" in response.body
+
+
+def test_a_server_repairs_itself_after_its_binary_was_replaced(make_server, monkeypatch):
+    server = scrub_every(make_server(), OFTEN_MS)
+    monkeypatch.setattr(servers, "BINARY", Path(shutil.copy(servers.BINARY, server.home)))
+    create_victim(server.start())
+    servers.BINARY.unlink()
+    flip(server)
+    wait_for_repair(server)
+    assert read(server) == VALUE

@@ -121,16 +121,21 @@ impl Downloads {
         timeout(SOURCE_TIMEOUT, source).await.ok()?.ok().flatten()
     }
 
-    /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the snapshot is serialized twice.
+    /// Returns the size of the snapshot in ZooKeeper's format. A header announces it, so the snapshot is serialized twice. The format has
+    /// no digest that would reveal a corrupt tree later, so the tree is verified here.
     async fn size(&self, source: &BackupSource) -> Result<u64, HttpResponse> {
         let (view, (to, size)) = (source.view.clone(), oneshot::channel());
         spawn(move || {
-            let mut counted = ByteCounter(0);
-            write_snapshot(&view, &mut counted).expect("counting does not fail");
+            let count = |()| {
+                let mut counted = ByteCounter(0);
+                write_snapshot(&view, &mut counted).expect("counting does not fail");
+                counted.0
+            };
             // The client may have disconnected.
-            let _ = to.send(counted.0);
+            let _ = to.send(view.scrub().map(count));
         })?;
-        size.await.map_err(|error| HttpResponse::text(500, format!("{error}\n")))
+        let size = size.await.map_err(|error| HttpResponse::text(500, format!("{error}\n")))?;
+        size.map_err(|damage| HttpResponse::text(500, format!("this server's tree is corrupt: {damage}; use another server\n")))
     }
 }
 

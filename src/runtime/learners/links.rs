@@ -118,7 +118,11 @@ fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<ZkLearnerOutput>, queued_byt
                 to.write_all(&bytes)?;
                 queued_bytes.fetch_sub(bytes.len(), Ordering::Relaxed);
             }
-            ZkLearnerOutput::Tree(view) => write_streamed(&view, to)?,
+            ZkLearnerOutput::Tree(view) => {
+                // A learner takes no part in digest comparisons, so it would keep a corrupt copy.
+                view.scrub().map_err(io::Error::other)?;
+                write_streamed(&view, to)?;
+            }
         }
     }
     Ok(())
