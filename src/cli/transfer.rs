@@ -192,21 +192,55 @@ pub fn write_subtree(
         return Err(CliError::Failed(format!("the input contains {} twice", twice[0].path)));
     }
     entries.iter_mut().for_each(|entry| entry.path = path::join(root, &entry.path));
-    let existing = stats(to, &entries.iter().map(|entry| to.full_path(&entry.path)).collect::<Vec<_>>(), false)?;
+    let with_types = overwrite && reports_types(to)?;
+    let existing = stats(to, &entries.iter().map(|entry| to.full_path(&entry.path)).collect::<Vec<_>>(), with_types)?;
     let (mut plan, mut counter_gaps) = (ChangePlan::default(), Vec::new());
     for (entry, stat) in entries.into_iter().zip(existing) {
         counter_gaps.extend(CounterAdvance::toward(&entry, stat.as_ref().map_or(0, sequence::counter)));
         match stat {
             None => plan.create.push(entry),
-            Some(_) if overwrite => plan.set.push(entry),
+            Some(stat) if overwrite => {
+                check_same_type(&entry, NodeOwner::of(stat.ephemeral_owner), with_types)?;
+                plan.set.push(entry);
+            }
             // The root node always exists, so it is not a conflict.
-            Some(_) if entry.path == path::ROOT => {}
+            Some(_) if entry.path == path::ROOT => {
+                if entry.acl.is_some() || entry.data.is_some_and(|data| !data.is_empty()) {
+                    tell_line!("the data and the ACL of / are not copied, because it already exists");
+                }
+            }
             Some(_) => return Err(CliError::refused(opcode::CREATE, Code::NODE_EXISTS, &entry.path)),
         }
     }
+    check_same_acls(to, &plan.set)?;
     plan.plan_counters(counter_gaps, counters)?;
     plan.plan_parents(to, root)?;
     let mut progress = NodeProgress::new("written", (plan.create.len() + plan.set.len()) as u64);
     let done = plan.execute(to, true, &mut progress).and_then(|rejected| rejected.map_or(Ok(()), |rejected| Err(rejected.error())));
     done.map_err(|error| progress.stopped(error))
+}
+
+/// Fails if `entry` would overwrite a node with another lifetime. Without `is_known`, containers and TTL nodes look persistent.
+fn check_same_type(entry: &SubtreeEntry, existing: NodeOwner, is_known: bool) -> Result<(), CliError> {
+    let why = match existing {
+        NodeOwner::Session(_) => "it is ephemeral",
+        _ if is_known && existing != entry.owner => "it has another type or TTL than the source; delete it first",
+        _ => return Ok(()),
+    };
+    Err(CliError::Failed(format!("cannot overwrite {}: {why}. Nothing was changed", entry.path)))
+}
+
+/// Fails if protected data would overwrite a node that has another ACL. Setting the ACL afterwards would expose the data in between.
+fn check_same_acls(to: &mut ClientConnection, entries: &[SubtreeEntry]) -> Result<(), CliError> {
+    let protected: Vec<&SubtreeEntry> = entries.iter().filter(|entry| entry.acl.is_some()).collect();
+    for entries in protected.chunks(READ_AT_ONCE) {
+        let paths: Vec<&str> = entries.iter().map(|entry| entry.path.as_str()).collect();
+        for (entry, existing) in entries.iter().zip(read_nodes(to, &paths, NodeParts { acl: true, types: false })?) {
+            if existing.is_some_and(|(existing, _)| existing.acl != entry.acl) {
+                let remedy = "set its ACL first, or copy with --no-acl. Nothing was changed";
+                return Err(CliError::Failed(format!("cannot overwrite {}: it has another ACL than the source; {remedy}", entry.path)));
+            }
+        }
+    }
+    Ok(())
 }

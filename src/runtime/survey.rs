@@ -66,6 +66,7 @@ pub(crate) fn complete_with(
     let missing: Vec<&ListedServer> =
         listed.iter().filter(|server| servers.iter().all(|seen| seen.id != server.id || seen.status.is_none())).collect();
     let peers = if missing.is_empty() { None } else { ask_peers(reporter) };
+    let reporter_address = listed.iter().find(|server| server.id == via).map(|server| client_address(server, port));
     let survey_one = |server: &ListedServer| {
         let (id, address) = (server.id, client_address(server, port));
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
@@ -85,7 +86,9 @@ pub(crate) fn complete_with(
                 _ => format!("{STATUS_UNKNOWN}: its client address is not listed or not reachable"),
             },
         };
-        SurveyedServer { id, address, status: None, error: Some(error) }
+        // The guessed client address may be that of another server on the same host.
+        let is_taken = server.client_address.is_none() && Some(&address) == reporter_address.as_ref();
+        SurveyedServer { id, address: if is_taken { server.peer_address.clone() } else { address }, status: None, error: Some(error) }
     };
     let others = in_parallel(missing, survey_one);
     // A member that did not respond at the given address is in `others`.

@@ -263,3 +263,46 @@ def test_an_interrupted_download_is_private_and_removed(tmp_path, command, stop)
             child.kill()
             mock.finished.set()
             mock.shutdown()
+
+
+def test_an_election_after_a_base_does_not_move_a_point_in_time(make_server, tmp_path):
+    server, backup = start(with_admin_port(make_server)), tmp_path / "backup"
+    with Follower(backup, "--server", server.hosts, "--every", "1s") as follower:
+        follower.wait_until_following()
+        write(server, "/app", b"good")
+        moment = now()
+        bad = write(server, "/app", b"bad")
+        wire.eventually(lambda: any(int(path.stem, 16) > bad for path in backup.glob("*.base")))
+        server.terminate()
+        start(server)
+        follower.wait_until_current()
+        follower.stop()
+    assert b"1970" not in falconer("verify", backup).stdout
+    restore = ("restore", backup, "--path", "/app", "--yes", "--server", server.hosts, "--at")
+    falconer(*restore, "2020-01-01 00:00", code=1)
+    falconer(*restore, moment)
+    assert read(server, "/app") == b"good"
+
+
+def test_diff_reports_data_and_acl_and_rejects_an_unknown_zxid(make_server):
+    server = start(with_admin_port(make_server))
+    since = write(server, "/app", b"old")
+    write(server, "/app", b"new")
+    falconer("setacl", "/app", "world:anyone:r", "--server", server.hosts)
+    lines = falconer("diff", "/app", "--since", hex(since), "--json", "--server", server.hosts).stdout.splitlines()
+    assert [json.loads(line)["change"] for line in lines] == ["set", "access control list set"]
+    for command in ("diff", "history"):
+        assert b"ends at" in falconer(command, "/", "--since", "0x900000000", "--server", server.hosts, code=1).stderr
+
+
+def test_an_ensemble_starts_from_restored_directories(make_server, tmp_path):
+    server, ensemble = start(with_admin_port(make_server)), servers.Ensemble(3, servers.QUICK)
+    write(server, "/app", b"kept")
+    falconer("backup", tmp_path / "backup", "--server", server.hosts)
+    try:
+        for number, member in enumerate(ensemble.servers, 1):
+            shutil.rmtree(member.data_dir)
+            falconer("restore", tmp_path / "backup", member.write_config(member.settings), "--id", number)
+        assert read(ensemble.start().leader(), "/app") == b"kept"
+    finally:
+        ensemble.remove()

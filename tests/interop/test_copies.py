@@ -208,3 +208,21 @@ def test_load_rejects_what_it_cannot_read(source, session, root):
     for content, message in [(DUMP.encode("cp1252"), b"line 2: not UTF-8"), (b"\n", b"no nodes"), (b"FSNP", b"falconer restore")]:
         assert message in falconer("load", root, "--server", source.hosts, stdin=content, code=1).stderr
     assert not session.exists(root)
+
+
+def test_overwriting_keeps_the_type_and_the_protection_or_fails(source, session, root):
+    session.create(root)
+    for name, options in [("plain", {}), ("target", {}), ("protected", {"acl": NO_DELETE}), ("ephemeral", {"flags": wire.EPHEMERAL})]:
+        session.create(f"{root}/{name}", name.encode(), **options)
+    create_container(session, f"{root}/container")
+
+    def overwrite(origin, target, *options, code=0):
+        return falconer("cp", f"{root}/{origin}", f"{root}/{target}", "--overwrite", "--server", source.hosts, *options, code=code).stderr
+
+    before = describe(session, root)
+    assert b"another ACL" in overwrite("protected", "target", code=1)
+    assert b"another type" in overwrite("container", "target", code=1) and b"another type" in overwrite("plain", "container", code=1)
+    assert b"ephemeral" in overwrite("plain", "ephemeral", code=1)
+    assert describe(session, root) == before
+    overwrite("protected", "target", "--no-acl")
+    assert session.get_data(f"{root}/target")[0] == b"protected"

@@ -10,7 +10,7 @@
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
-use super::moment::{PointInTime, utc};
+use super::moment::{PointInTime, time_of, utc};
 use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
 use crate::error::CliError;
@@ -126,8 +126,8 @@ impl BackupArchive {
     /// For a replay that has run out of batches: returns true if its state was still current at `moment`.
     pub fn ends_after(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> bool {
         match moment {
-            _ if self.coverage.is_none() => true,
             Some(PointInTime::Zxid(zxid)) => zxid <= replay.state.applied(),
+            _ if self.coverage.is_none() => true,
             Some(PointInTime::Time(ms)) => self.end_ms(replay).is_some_and(|end_ms| ms <= end_ms),
             None => false,
         }
@@ -183,10 +183,13 @@ impl BackupArchive {
         for (_, path) in self.changes.iter().rev() {
             let mut file = ChangesFile::open(path)?;
             let mut last = None;
-            while let Some(batch) = file.next()? {
-                match batch.txns().take_while(|txn| txn.time_ms.to_native() <= ms).last() {
-                    Some(txn) => last = Some(txn.zxid.to_native()),
-                    None => break,
+            'file: while let Some(batch) = file.next()? {
+                for txn in batch.txns() {
+                    match time_of(txn) {
+                        Some(time_ms) if time_ms > ms => break 'file,
+                        Some(_) => last = Some(txn.zxid.to_native()),
+                        None => {}
+                    }
                 }
             }
             if last.is_some() {

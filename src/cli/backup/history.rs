@@ -268,17 +268,18 @@ fn differences<'v>(
     for path in &paths {
         let (old, new) = (before.find(path), after.find(path));
         let change = match (&old, &new) {
-            (None, _) => "created",
-            (_, None) => "deleted",
-            (Some(old), Some(new)) if old.czxid() != new.czxid() => "replaced",
-            (Some(old), Some(new)) if old.data() != new.data() => "set",
-            (Some(old), Some(new)) if before.acl(old.acl_id()) != after.acl(new.acl_id()) => "access control list set",
-            _ => continue,
+            (None, _) => Some("created"),
+            (_, None) => Some("deleted"),
+            (Some(old), Some(new)) if old.czxid() != new.czxid() => Some("replaced"),
+            (Some(old), Some(new)) => (old.data() != new.data()).then_some("set"),
         };
-        let shown = |view, node: Option<NodeRef<'v>>| {
-            node.map(|node| if change.starts_with("access") { acl_of(view, &node) } else { NodeValue::of(node.data()) })
-        };
-        report(change, path, shown(before, old), shown(after, new))?;
+        if let Some(change) = change {
+            let data = |node: Option<NodeRef<'v>>| node.map(|node| NodeValue::of(node.data()));
+            report(change, path, data(old), data(new))?;
+        }
+        if let Some((old, new)) = old.zip(new).filter(|(old, new)| before.acl(old.acl_id()) != after.acl(new.acl_id())) {
+            report("access control list set", path, Some(acl_of(before, &old)), Some(acl_of(after, &new)))?;
+        }
     }
     Ok(())
 }

@@ -72,11 +72,12 @@ impl Restore {
             self.typed.warn(&["token_file"], "with --path, which uses the client port");
         } else if self.everything {
             self.typed.warn(&["sasl"], "with --everything, which uses the admin port");
+            self.typed.warn(&["in_steps"], "with --everything, which is always atomic");
             self.typed.reject(&["large_counters"], "with --everything, which restores every counter")?;
         } else {
             let reason = "when restoring into a data directory; to restore a running ensemble, use --everything or --path instead";
             self.typed.reject(&["server", "http", "large_counters"], reason)?;
-            self.typed.warn(CREDENTIAL_FLAGS, "when restoring into a data directory");
+            self.typed.warn(&[CREDENTIAL_FLAGS, &["in_steps"]].concat(), "when restoring into a data directory");
         }
         let past = BackupArchive::open(&self.backup)?.state_at(self.at)?;
         let mut out = CommandOutput::new(self.format.json, false);
@@ -102,6 +103,10 @@ impl Restore {
         let (zxid, mut state) = (past.state.applied(), past.state);
         let new_dir = new_identity(&mut state, u64::from(config.server.id));
         new_data_dir::create(&disk, &new_dir, &mut state).map_err(|error| CliError::Failed(error.to_string()))?;
+        let myid = config.data.dir.join("myid");
+        if let Some(id) = self.id.filter(|_| !myid.exists()) {
+            std::fs::write(&myid, format!("{id}\n")).map_err(super::file_error(&myid))?;
+        }
         let when = past.time_ms.map_or(String::new(), |ms| format!(", {} UTC", utc(ms)));
         let (dir, nodes, sessions, id) = (config.data.dir.display(), state.node_count(), state.session_count(), config.server.id);
         out.result(

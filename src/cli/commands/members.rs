@@ -87,6 +87,9 @@ impl RunCommand for MembersCommand {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         let now = read(to)?;
         if self.action == MembersAction::List {
+            if !self.servers.is_empty() {
+                return Err(CliError::Usage("list takes no servers".into()));
+            }
             return show(&now, to, out);
         }
         if self.action == MembersAction::Lead {
@@ -129,6 +132,9 @@ impl MembersCommand {
         let mut servers = now.servers().to_vec();
         if self.servers.is_empty() {
             return Err(usage("no servers given".into()));
+        }
+        if self.action == MembersAction::Replace && !self.servers.iter().any(|given| given.contains('=')) {
+            return Err(usage("replace needs a new server, as N=HOST:PORT:PORT; to only remove one, use `members remove`".into()));
         }
         for given in &self.servers {
             let new = given.strip_prefix("server.").unwrap_or(given).split_once('=');
