@@ -38,6 +38,11 @@ fn trial_if(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send
     }
 }
 
+/// Returns why the tests that write gigabytes to tmpfs do not run.
+fn missing_for_slow_test() -> Option<String> {
+    if std::env::var_os("FALCONER_FULL_DISKS").is_some() { volumes::missing_tmpfs() } else { Some("set FALCONER_FULL_DISKS".into()) }
+}
+
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     arguments.test_threads = Some(1);
@@ -63,11 +68,11 @@ fn main() -> ExitCode {
         trial("resets_and_delays", partitions::resets_and_delays),
         trial_if(namespaces::missing(), "lost_packets", partitions::lost_packets),
         trial_if(volumes::missing_power_loss(), "power_loss", disks::power_loss),
-        trial_if(volumes::missing_tmpfs(), "a_full_disk_under_a_follower", disks::a_full_disk_under_a_follower),
-        trial_if(volumes::missing_tmpfs(), "a_follower_left_behind_by_large_writes", disks::a_follower_left_behind_by_large_writes),
+        trial_if(missing_for_slow_test(), "a_full_disk_under_a_follower", disks::a_full_disk_under_a_follower),
+        trial_if(missing_for_slow_test(), "a_follower_left_behind_by_large_writes", disks::a_follower_left_behind_by_large_writes),
         trial_if(volumes::missing_tmpfs(), "a_full_disk_under_the_leader", disks::a_full_disk_under_the_leader),
-        trial_if(volumes::missing_tmpfs(), "full_disks_under_all", disks::full_disks_under_all),
-        trial_if(volumes::missing_tmpfs(), "full_disks_under_two", disks::full_disks_under_two),
+        trial_if(missing_for_slow_test(), "full_disks_under_all", disks::full_disks_under_all),
+        trial_if(missing_for_slow_test(), "full_disks_under_two", disks::full_disks_under_two),
         trial_if(volumes::missing_freeze(), "hanging_disks_under_leaders", disks::hanging_disks_under_leaders),
         trial_if(volumes::missing_power_loss(), "failing_disks_under_leaders", disks::failing_disks_under_leaders),
         trial("corruption_on_one_server", corruption::corruption_on_one_server),
