@@ -93,6 +93,17 @@ def test_credentials_apply(server, client, base):
     assert "NodeCreated" in watch(server.hosts, *words, "--auth", "digest:ann:pw").stdout
 
 
+def test_a_checkpoint_is_private_and_follows_no_link(server, base, tmp_path):
+    checkpoint, other = tmp_path / "at", tmp_path / "other"
+    words = (base, "--from", "snapshot", "--once", "--checkpoint", checkpoint)
+    other.write_text("kept")
+    for name in ("at.lock", "at.tmp"):
+        (tmp_path / name).symlink_to(other)
+        assert (watch(server.hosts, *words).returncode, other.read_text()) == (1, "kept")
+        (tmp_path / name).unlink()
+    assert watch(server.hosts, *words).returncode == 0 and checkpoint.stat().st_mode & 0o077 == 0
+
+
 def test_an_unusable_start_is_an_error_and_keeps_the_checkpoint(server, tmp_path):
     checkpoint = tmp_path / "at"
     foreign = json.dumps({"path": "/a", "recursive": False, "after": f"{1:016x}-1-{1:016x}", "done": 0})

@@ -143,6 +143,31 @@ def test_route_from_a_foreign_web_page(default, method, path, right):
     assert "Access-Control-Allow-Origin" not in cross_origin.headers
 
 
+def test_a_request_from_a_foreign_web_page_is_audited(default):
+    request(default, "GET", "/backup?path=/rebound", {**token(default), "Host": "other.example"})
+    wait_for_audit(default.audit, znode="/rebound", result="failure")
+
+
+def test_names_below_a_protected_node_stay_hidden(default):
+    ann = wire.open_session(default.port)
+    ann.auth("digest", b"ann:pw")
+    ann.create("/closed", acl=ANN)
+    ann.create("/closed/open")
+    ann.create("/closed/open/needle")
+    assert get_json(default, "/api/search?path=/&text=needle")["paths"] == []
+    assert get_json(default, "/api/search?path=/closed/open&text=needle")["paths"] == ["/closed/open/needle"]
+    ann.ok(503, string("/closed") + i32(10))
+    ann.exists("/closed/open/needle", watch=True)
+    assert b"needle" in request(default, "GET", "/commands/watches", token(default)).body
+    assert b"needle" not in request(default, "GET", "/commands/watches").body
+
+
+def test_json_contains_no_terminal_controls(default):
+    wire.open_session(default.port).create("/reversed\u202e")
+    body = request(default, "GET", "/api/children?path=/").body
+    assert body.isascii() and b"reversed\\u202e" in body
+
+
 @every_route
 def test_route_on_the_metrics_port(default, method, path, right):
     response = call(default, method, path, token(default), port=default.settings["metricsProvider.httpPort"])

@@ -3,12 +3,14 @@
 //! The file is replaced atomically and durably. A lock on `FILE.lock` keeps a second process from handling the same changes.
 
 use crate::error::CliError;
+use crate::private_files;
 use falconer_client::parse_feed_start;
 use falconer_wire::feed::FeedStart;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Serialize, Deserialize)]
@@ -32,7 +34,8 @@ pub(super) struct Checkpoint {
 impl Checkpoint {
     /// Locks the checkpoint of the feed of `path`. The file need not exist.
     pub fn lock(file: &Path, path: &str, recursive: bool) -> Result<Checkpoint, CliError> {
-        let lock = File::create(file.with_added_extension("lock")).map_err(|error| failed(file, error))?;
+        let lock = private_files::options().create(true).custom_flags(libc::O_NOFOLLOW).open(file.with_added_extension("lock"));
+        let lock = lock.map_err(|error| failed(file, error))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => failed(file, "another process is using it"),
             TryLockError::Error(error) => failed(file, error),
@@ -62,7 +65,7 @@ impl Checkpoint {
 
     fn replace(&self, record: &Record) -> io::Result<()> {
         let temporary = self.file.with_added_extension("tmp");
-        let mut file = File::create(&temporary)?;
+        let mut file = private_files::options().create(true).truncate(true).custom_flags(libc::O_NOFOLLOW).open(&temporary)?;
         file.write_all((serde_json::to_string(record)? + "\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &self.file)?;

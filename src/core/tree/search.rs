@@ -16,7 +16,8 @@ pub struct SearchResult {
 }
 
 impl TreeView {
-    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its parent.
+    /// Finds the descendants of `path` whose names contain `text`, ignoring case. A node is visible only if `may_list` accepts its
+    /// ancestors from `path` down.
     pub fn search(&self, path: &str, text: &str, most: usize, may_list: impl Fn(NodeRef<'_>) -> bool) -> SearchResult {
         let Ok(wanted) = RegexBuilder::new(&escape(text)).case_insensitive(true).build() else { return SearchResult::default() };
         let above = if path == "/" { "/".to_owned() } else { format!("{path}/") };
@@ -24,7 +25,8 @@ impl TreeView {
         while let Some(at) = next {
             let (nodes, beyond) = self.part(at);
             for path in nodes.filter(|node| wanted.is_match(node.name())).map(|node| node.path()) {
-                let is_seen = || super::path::parent(&path).and_then(|parent| self.find(parent)).is_some_and(&may_list);
+                let ancestors = std::iter::successors(super::path::parent(&path), |at| super::path::parent(at));
+                let is_seen = || ancestors.take_while(|at| at.len() + 1 >= above.len()).all(|at| self.find(at).is_some_and(&may_list));
                 if path.len() > above.len() && path.starts_with(&above) && is_seen() {
                     total += 1;
                     paths.insert(path);

@@ -4,6 +4,7 @@
 
 use super::api::stat_json;
 use super::web::HttpResponse;
+use crate::escape::Escaped;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_wire::feed::{FeedChange, FeedError, FeedMessage, FeedPosition, FeedStart};
@@ -85,7 +86,7 @@ impl FeedEvents {
     /// `data` is JSON, which escapes line breaks.
     fn event(&mut self, name: &str, id: Option<FeedPosition>, data: &dyn std::fmt::Display) {
         let id = id.map(|position| format!("id: {position}\n")).unwrap_or_default();
-        self.text += &format!("event: {name}\n{id}data: {data}\n\n");
+        self.text += &format!("event: {name}\n{id}data: {}\n\n", Escaped(data));
     }
 }
 

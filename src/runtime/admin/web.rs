@@ -7,6 +7,7 @@ use super::fourletter::{HISTORY, SESSIONS, TOP};
 use super::membership::ListedServer;
 use super::rights::Right;
 use super::{ServerStats, metrics};
+use crate::escape::Escaped;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 use percent_encoding::percent_decode_str;
@@ -137,7 +138,9 @@ impl HttpResponse {
         HttpResponse { status: 200, content_type: "text/html; charset=utf-8", body }
     }
 
+    /// Also escapes the control characters that JSON allows, because a response may be printed to a terminal.
     pub fn json(body: String) -> HttpResponse {
+        let body = body.split('\n').map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n");
         HttpResponse { status: 200, content_type: "application/json", body }
     }
 

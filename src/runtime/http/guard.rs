@@ -40,9 +40,14 @@ pub(super) struct Call {
 impl Call {
     pub async fn admit(state: Arc<HttpState>, connection: &Connection, right: Right, request: Request) -> Outcome<Call> {
         let (mut head, body) = request.into_parts();
-        check_origin(&head, right, connection.peer.ip(), connection.listener.address.ip())?;
         let credentials = head.headers.remove(AUTHORIZATION);
         let mut call = Call { state, peer: connection.peer, ids: Vec::new(), head, body: Mutex::new(body) };
+        if let Err(refusal) = check_origin(&call.head, right, connection.peer.ip(), connection.listener.address.ip()) {
+            if !matches!(right, Right::Status | Right::Reset) {
+                call.audit_denial();
+            }
+            return Err(call.refuse(refusal));
+        }
         let (is_enforced, has_credentials) = (call.state.enforces_authentication, credentials.is_some());
         let needs_https = call.state.enforces_encryption && connection.is_exposed();
         let needs_login = match right {
@@ -138,8 +143,11 @@ impl Call {
         let view = if is_operator { None } else { state.view().await.ok() };
         move |path| {
             let is_visible = view.as_ref().is_some_and(|view| {
-                let mut ancestors = path.match_indices('/').map_while(|(at, _)| view.find(&path[..at.max(1)]));
-                ancestors.all(|node| permits(state.operators.auth(), view.acl(node.acl_id()), perm::READ, &Identities::default()))
+                let mut ancestors = path.match_indices('/').map(|(at, _)| view.find(&path[..at.max(1)]));
+                // An ancestor that no longer exists may have been protected.
+                ancestors.all(|node| {
+                    node.is_some_and(|node| permits(state.operators.auth(), view.acl(node.acl_id()), perm::READ, &Identities::default()))
+                })
             });
             if !is_operator && !is_visible && path.starts_with('/') {
                 *path = PROTECTED.into();
