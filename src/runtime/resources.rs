@@ -15,10 +15,15 @@ use crate::placement::ThreadPlacement;
 use crate::probe::RING_LOCKED_BYTES;
 use falconer_core::feed::FeedConfig;
 use falconer_core::sequencer::SequencerQueueLimits;
-use falconer_wire::limits::{FORWARDED_BYTES_MAX, PEER_HANDSHAKES_MAX, PROPOSED_BYTES_MAX, SEGMENT_BYTES};
+use falconer_wire::limits::{
+    BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX, PROPOSED_BYTES_MAX, SEGMENT_BYTES,
+};
 use std::fmt;
 
 const MIB: u64 = 1 << 20;
+/// A log segment that the largest batch has extended, with its header, padding and durability mark.
+const FILE_BYTES_MIN: u64 = (PEER_FRAME_BYTES_MAX + 3 * BLOCK_BYTES) as u64;
+const _: () = assert!(FILE_BYTES_MIN >= SEGMENT_BYTES as u64);
 
 /// Memory of an empty server without its cores.
 const BASE_BYTES: u64 = 24 * MIB;
@@ -91,7 +96,7 @@ pub enum ResourceError {
         "the limit on open files is {have}, but this server needs at least {need}: raise `ulimit -Hn`, or LimitNOFILE= in the systemd unit"
     )]
     Descriptors { have: u64, need: u64 },
-    #[error("the file size limit is {0} KiB, less than a log segment: raise `ulimit -f`, or LimitFSIZE= in the systemd unit")]
+    #[error("the file size limit is {0} KiB, but a log segment needs {need} MiB: raise `ulimit -f`, or LimitFSIZE= in the systemd unit", need = FILE_BYTES_MIN.div_ceil(MIB))]
     FileSize(u64),
     #[error(
         "the address space limit is {0} MiB too low for this server's threads: raise `ulimit -v` and `ulimit -d`, or lower threads.shards"
@@ -129,7 +134,7 @@ pub struct ResourcePlan {
 impl ResourcePlan {
     /// Divides the system's limits for a server with this configuration and these threads.
     pub fn new(system: SystemLimits, config: &Config, placement: &ThreadPlacement) -> Result<ResourcePlan, ResourceError> {
-        if system.file_bytes < SEGMENT_BYTES as u64 {
+        if system.file_bytes < FILE_BYTES_MIN {
             return Err(ResourceError::FileSize(system.file_bytes >> 10));
         }
         let (cores, shards) = (placement.cores().len() as u64, placement.shards as u64);

@@ -108,7 +108,7 @@ def test_writes_wait_while_no_descriptor_is_free(make_server):
         assert client.exists("/node").version == 150
 
 
-@pytest.mark.parametrize(("limit", "remedy"), [("--nofile=40", "ulimit -Hn"), ("--fsize=1000000", "ulimit -f")])
+@pytest.mark.parametrize(("limit", "remedy"), [("--nofile=40", "ulimit -Hn"), (f"--fsize={64 * MIB}", "ulimit -f")])
 def test_a_hopeless_limit_is_reported_at_startup_and_by_doctor(make_server, limit, remedy):
     server = make_server(SETTINGS, prefix=["prlimit", limit]).spawn()
     assert server.wait() == 1 and remedy in server.log()
