@@ -12,6 +12,7 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+import ordering  # noqa: E402
 import servers  # noqa: E402
 import skips  # noqa: E402
 import timing  # noqa: E402
@@ -26,6 +27,7 @@ names = itertools.count(1)
 def pytest_configure(config):
     config.addinivalue_line("markers", "time_limit(seconds): how long this test may take, instead of 60 s")
     config.addinivalue_line("markers", "falconer_only(reason): not a statement about ZooKeeper; skipped on the oracle")
+    config.pluginmanager.register(ordering)
     config.pluginmanager.register(skips)
     config.pluginmanager.register(timing)
     # Servers inherit this.
