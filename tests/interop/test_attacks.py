@@ -82,8 +82,9 @@ def attacked():
 
 
 def like_another_machine(attack, *args):
-    """In a thread that gets little of the processors while others want them: an attacker has a machine of its own."""
-    with ThreadPoolExecutor(initializer=lambda: os.nice(10)) as pool:
+    """In a thread that gets little of the processors while others want them: an attacker has a machine of its own. Beside other
+    tests, that would starve the thread until the server's timeouts close its connections."""
+    with ThreadPoolExecutor(initializer=lambda: os.nice(10 if ALL else 0)) as pool:
         return pool.submit(attack, *args).result()
 
 

@@ -4,6 +4,7 @@
 import socket
 import threading
 import time
+from contextlib import suppress
 
 import everything
 import pytest
@@ -186,7 +187,10 @@ def test_clients_of_old_addresses(followed):
     reader = wire.open_session(followed.ours.servers[0].port, timeout_ms=30000)
     stranger.close()
     wire.eventually(lambda: reader.exists("/all/passing") is None)
-    assert resume(old, stranger)[1] == 0
+    # ZooKeeper may close the connection before its response has left.
+    with suppress(wire.Closed):
+        assert resume(old, stranger)[1] == 0
+    assert resume(followed.ours.servers[0], stranger)[1] == 0
     assert client.exists("/all/here-0") and before[0].exists("/before/here-0")
     wire.eventually(lambda: same_everywhere(followed) == [[]], every_s=0.5)
 
