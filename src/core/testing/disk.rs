@@ -45,14 +45,20 @@ struct Inode {
     written: Vec<u64>,
 }
 
+/// Like `Vec::resize` with zeros, which in a debug build writes one byte at a time.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.append(&mut vec![0; len - bytes.len()]);
+}
+
 impl Inode {
     fn apply(bytes: &mut Vec<u8>, op: &VolatileOp) {
         match op {
-            VolatileOp::Length(len) => bytes.resize(*len as usize, 0),
+            VolatileOp::Length(len) => resize(bytes, *len as usize),
             VolatileOp::Write { offset, bytes: new } => {
                 let (start, end) = (*offset as usize, *offset as usize + new.len());
                 if bytes.len() < end {
-                    bytes.resize(end, 0);
+                    resize(bytes, end);
                 }
                 bytes[start..end].copy_from_slice(new);
             }
