@@ -276,13 +276,26 @@ def test_a_rollback_says_whether_the_old_ensemble_is_down():
         assert code == 1 and "RESTART: server" in errors and "THE OLD ENSEMBLE IS DOWN" in errors, out + errors
 
 
-def pause_with(nodes):
-    """Switches a tree of this size under load. Returns the pause that the switch reports and the longest wait of a client, in ms."""
-    with ensembles(old={**OLD, "tickTime": 2000}, new={**NEW, "tickTime": 2000}) as takeover:
-        takeover.old.start()
+def export_tree(nodes, to):
+    """Writes a ZooKeeper data directory with this many nodes. Creating them in ZooKeeper would take minutes."""
+    server = servers.Server(settings=NEW).start()
+    to.mkdir()
+    try:
         if nodes:
-            fill = ["fill", "--server", takeover.old.hosts, "-n", str(nodes), "-s", "100"]
+            fill = ["fill", "--server", server.hosts, "-n", str(nodes), "-s", "100"]
             subprocess.run([servers.BINARY.with_name("falconer-loadgen"), *fill], check=True, timeout=300)
+        server.terminate()
+        subprocess.run([servers.BINARY, "export", "--from", server.data_dir, "--to", to], check=True, timeout=300)
+    finally:
+        server.remove()
+
+
+def pause_with(nodes, exported):
+    """Switches the exported tree under load. Returns the pause that the switch reports and the longest wait of a client, in ms."""
+    with ensembles(old={**OLD, "tickTime": 2000, "initLimit": 60}, new={**NEW, "tickTime": 2000}) as takeover:
+        for server in takeover.old.servers:
+            shutil.copytree(exported, server.data_dir, dirs_exist_ok=True)
+        takeover.old.start()
         for server in takeover.new.servers:
             server.spawn()
         wire.eventually(lambda: all(servers.mode(server) for server in takeover.new.servers), within_s=300, every_s=0.5)
@@ -312,11 +325,13 @@ def pause_with(nodes):
 @pytest.mark.may_skip("runs in .ci/long takeovers")
 @pytest.mark.skipif(not NODES, reason="takes minutes and gigabytes: TAKEOVER_NODES=1000000")
 @pytest.mark.time_limit(3600)
-def test_the_pause_does_not_grow_with_the_tree():
+def test_the_pause_does_not_grow_with_the_tree(tmp_path):
     runs = {0: [], NODES: []}
+    for nodes in runs:
+        export_tree(nodes, tmp_path / str(nodes))
     for _ in range(int(os.environ.get("TAKEOVER_RUNS", "5"))):
         for nodes, results in runs.items():
-            results.append(pause_with(nodes))
+            results.append(pause_with(nodes, tmp_path / str(nodes)))
     for nodes, results in runs.items():
         print(f"{nodes} nodes, (pause, longest wait of a client) in ms: {results}")
     empty, full = (statistics.median(pause for pause, _ in results) for results in runs.values())
