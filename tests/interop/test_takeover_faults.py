@@ -290,7 +290,7 @@ def export_tree(nodes, to):
         server.remove()
 
 
-def pause_with(nodes, exported):
+def pause_with(nodes, exported, stop_command):
     """Switches the exported tree under load. Returns the pause that the switch reports and the longest wait of a client, in ms."""
     with ensembles(old={**OLD, "tickTime": 2000, "initLimit": 60}, new={**NEW, "tickTime": 2000}) as takeover:
         for server in takeover.old.servers:
@@ -310,7 +310,7 @@ def pause_with(nodes, exported):
         writer.start()
         takeover.wait_until_ready(within_s=120)
         cut = takeover.old.home / "cut"
-        out = switch(takeover, "--stop", f"touch -a {cut}; {takeover.kill_command()}", timeout_s=600)
+        out = switch(takeover, "--stop", f"touch -a {cut}; {stop_command(takeover)}", timeout_s=600)
         first_stop = cut.stat().st_mtime - time.time() + time.monotonic()
         time.sleep(1)
         done.set()
@@ -325,15 +325,17 @@ def pause_with(nodes, exported):
 @pytest.mark.may_skip("runs in .ci/long takeovers")
 @pytest.mark.skipif(not NODES, reason="takes minutes and gigabytes: TAKEOVER_NODES=1000000")
 @pytest.mark.time_limit(3600)
-def test_the_pause_does_not_grow_with_the_tree(tmp_path):
+@pytest.mark.parametrize("stop_command", [apache_stop_command, Takeover.kill_command])
+def test_the_pause_does_not_grow_with_the_tree(tmp_path, stop_command):
     runs = {0: [], NODES: []}
     for nodes in runs:
         export_tree(nodes, tmp_path / str(nodes))
     for _ in range(int(os.environ.get("TAKEOVER_RUNS", "5"))):
         for nodes, results in runs.items():
-            results.append(pause_with(nodes, tmp_path / str(nodes)))
+            results.append(pause_with(nodes, tmp_path / str(nodes), stop_command))
     for nodes, results in runs.items():
         print(f"{nodes} nodes, (pause, longest wait of a client) in ms: {results}")
     empty, full = (statistics.median(pause for pause, _ in results) for results in runs.values())
     print(f"median pause: {empty} ms with an empty tree, {full} ms with {NODES} nodes, ratio {full / empty:.2f}")
-    timing.check(full <= 2 * empty, f"{full} ms with {NODES} nodes, {empty} ms without")
+    # After kill -9, the pause consists mostly of the time that the kernel takes to free two ZooKeeper heaps.
+    timing.check(full <= (2 if stop_command is apache_stop_command else 3) * empty, f"{full} ms with {NODES} nodes, {empty} ms without")
