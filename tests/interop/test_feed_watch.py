@@ -93,9 +93,9 @@ def test_credentials_apply(server, client, base):
     assert "NodeCreated" in watch(server.hosts, *words, "--auth", "digest:ann:pw").stdout
 
 
-def test_a_checkpoint_is_private_and_follows_no_link(server, base, tmp_path):
+def test_a_checkpoint_is_private_and_follows_no_link(server, client, base, tmp_path):
     checkpoint, other = tmp_path / "at", tmp_path / "other"
-    words = (base, "--from", "snapshot", "--once", "--checkpoint", checkpoint)
+    words = (base, "--from", client.set_data(base, b"").mzxid - 1, "--once", "--checkpoint", checkpoint)
     other.write_text("kept")
     for name in ("at.lock", "at.tmp"):
         (tmp_path / name).symlink_to(other)
