@@ -272,9 +272,9 @@ def test_an_election_after_a_base_does_not_move_a_point_in_time(make_server, tmp
         write(server, "/app", b"good")
         moment = now()
         bad = write(server, "/app", b"bad")
-        wire.eventually(lambda: any(int(path.stem, 16) > bad for path in backup.glob("*.base")))
+        wire.eventually(lambda: any(int(path.stem, 16) > bad for path in backup.glob("*.changes")))
         server.terminate()
-        start(server)
+        write(start(server), "/other", b"")
         follower.wait_until_current()
         follower.stop()
     assert b"1970" not in falconer("verify", backup).stdout
