@@ -19,7 +19,8 @@ REMOTE, OTHER_REMOTE = "192.0.2.1", "192.0.2.2"
 @isolated
 def test_a_server_for_tls_clients_sends_no_data_over_plain_http(make_server):
     add_address(REMOTE)
-    settings = tls_settings(ssl__clientAuth="none", client__plaintext="false", admin__portUnification="true", admin__serverAddress="0.0.0.0")
+    admin = {"admin.portUnification": "true", "admin.serverAddress": "0.0.0.0"}
+    settings = tls_settings(ssl__clientAuth="none", client__plaintext="false", **admin)
     server = wait_until_ready(make_server(with_admin_port(settings)).start())
     for method, path, right in ROUTES:
         response = request(server, method, path + QUERY, token(server), source=REMOTE)
