@@ -22,6 +22,7 @@ import timing
 import wire
 from sessions import end, kazoo_client
 from takeover import NEW, OLD, QUICK_JVM, Takeover
+from test_scrub import VALUE, create_victim, flip, read, wait_for_repair
 
 pytestmark = pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
 # From Debian's source package, which `.ci/install c-client` unpacks.
@@ -274,6 +275,18 @@ def test_a_rollback_says_whether_the_old_ensemble_is_down():
         takeover.wait_until_ready()
         code, out, errors = takeover.command("switch", "--stop", f"{takeover.kill_command()}; sleep 0.5; exit 1")
         assert code == 1 and "RESTART: server" in errors and "THE OLD ENSEMBLE IS DOWN" in errors, out + errors
+
+
+@slow
+@pytest.mark.time_limit(240)
+def test_a_former_shadow_repairs_itself():
+    with ensembles(voters=2, new={**NEW, "4lw.commands.whitelist": "*", "data.scrub_interval_ms": 200}) as takeover:
+        switch(takeover.start(), "--stop", takeover.kill_command())
+        server = takeover.new.servers[0]
+        create_victim(server)
+        flip(server)
+        wait_for_repair(server)
+        assert read(server) == VALUE
 
 
 def export_tree(nodes, to):
