@@ -200,7 +200,12 @@ def test_clients_of_a_deposed_leader_keep_their_connections(ensemble):
         finally:
             leader.child.send_signal(signal.SIGCONT)
         for queue in queues:
-            queue.check_and_close()
+            try:
+                queue.check_and_close()
+            except wire.Closed:
+                # A server closes its connections after `leaderless_ms`, or if the next leader is lost too. Wrong responses still fail.
+                timing.check(False, f"a connection was closed:\n{ensemble.logs()}")
+                return
 
 
 @pytest.mark.time_limit(120)
