@@ -175,7 +175,7 @@ pub fn give_up(shortage: &dyn Display) -> ! {
 
 static RESTART_ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
 
-/// Replaces the arguments of [`restart`], for a process that a command other than `serve` has turned into a server.
+/// Replaces the arguments with which the server restarts itself, for a process that a command other than `serve` has turned into a server.
 pub fn restart_with(arguments: Vec<OsString>) {
     RESTART_ARGUMENTS.get_or_init(|| arguments);
 }
