@@ -116,13 +116,13 @@ pub fn apply_creates_and_deletes() -> Work {
 
 /// Validates 100 `requests` in sequence, as the leader does, then clears the overlay as if they had been applied.
 fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
-    let (grown, mut prepare, nobody) = (TreeFixture::new(), Preparer::default(), Identities::default());
+    let (grown, mut prepare, anonymous) = (TreeFixture::new(), Preparer::default(), Identities::default());
     let mut zxid = grown.zxid;
     Box::new(move || {
         let mut bytes = 0;
         for i in 0..100 {
             zxid = zxid.next();
-            let context = RequestContext::new(&grown.state, SESSION, &nobody, zxid, 1);
+            let context = RequestContext::new(&grown.state, SESSION, &anonymous, zxid, 1);
             bytes += match prepare.change(&context, &requests(i)).unwrap_or_else(|code| panic!("error {code}")) {
                 PlannedChange::Create { path, .. } | PlannedChange::SetData { path, .. } => path.len(),
                 _ => unreachable!("creates and sets only"),

@@ -50,6 +50,14 @@ pub struct Txn<'a> {
     pub op: Op<'a>,
 }
 
+impl ArchivedTxn<'_> {
+    /// Returns the transaction's time. The record that begins an epoch has none.
+    #[doc(hidden)]
+    pub fn known_time_ms(&self) -> Option<i64> {
+        Some(self.time_ms.to_native()).filter(|ms| *ms > 0)
+    }
+}
+
 #[derive(Archive, Serialize, Debug)]
 pub enum Op<'a> {
     Change(Change<'a>),

@@ -10,7 +10,7 @@
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
-use super::moment::{PointInTime, time_of, utc};
+use super::moment::{PointInTime, utc};
 use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
 use crate::error::CliError;
@@ -185,7 +185,7 @@ impl BackupArchive {
             let mut last = None;
             'file: while let Some(batch) = file.next()? {
                 for txn in batch.txns() {
-                    match time_of(txn) {
+                    match txn.known_time_ms() {
                         Some(time_ms) if time_ms > ms => break 'file,
                         Some(_) => last = Some(txn.zxid.to_native()),
                         None => {}

@@ -1,7 +1,6 @@
 //! Points in time as given on the command line.
 
 use falconer_runtime::admin::date::log_date;
-use falconer_wire::txn::ArchivedTxn;
 use falconer_wire::zxid::Zxid;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -55,11 +54,6 @@ impl PointInTime {
             PointInTime::Time(last_ms) => time_ms > last_ms,
         }
     }
-}
-
-/// Returns the time of a transaction. The record that begins an epoch has none.
-pub(super) fn time_of(txn: &ArchivedTxn<'_>) -> Option<i64> {
-    Some(txn.time_ms.to_native()).filter(|ms| *ms > 0)
 }
 
 impl std::fmt::Display for PointInTime {

@@ -1,6 +1,6 @@
 //! Reads the `.changes` files of a backup and applies their transactions to a tree.
 
-use super::moment::{PointInTime, time_of};
+use super::moment::PointInTime;
 use super::steps::client_name;
 use super::{damaged, file_error};
 use crate::batch_reader::{ReadBatchError, read_batch};
@@ -60,7 +60,7 @@ impl BackupReplay {
                     _ => {}
                 }
                 self.state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default());
-                self.time_ms = time_of(txn).or(self.time_ms);
+                self.time_ms = txn.known_time_ms().or(self.time_ms);
             }
             if reached {
                 self.next = Some(batch);

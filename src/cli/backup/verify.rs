@@ -4,7 +4,7 @@
 use super::archive::BackupArchive;
 use super::base::BaseSnapshot;
 use super::format::FileFormat;
-use super::moment::{PointInTime, time_of, utc};
+use super::moment::{PointInTime, utc};
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
 use crate::progress::ByteProgress;
@@ -79,7 +79,7 @@ fn check_changes<'a>(
 ) -> Result<Option<&'a BaseSnapshot>, CliError> {
     let (mut replay, mut first_txn_ms) = (archive.start(base)?, None);
     replay.forward(PointInTime::END, |_, txn, _| {
-        first_txn_ms = first_txn_ms.or(time_of(txn));
+        first_txn_ms = first_txn_ms.or(txn.known_time_ms());
         Ok(())
     })?;
     let (from, to) = (base.position.zxid, replay.state.applied());

@@ -62,7 +62,7 @@ impl NodeHistory {
     pub fn scan(&mut self, txn: &ArchivedTxn<'_>) {
         let session = txn.session.to_native();
         // The first transaction of an epoch has no time.
-        self.since_ms = self.since_ms.or(Some(txn.time_ms.to_native()).filter(|time_ms| *time_ms > 0));
+        self.since_ms = self.since_ms.or(txn.known_time_ms());
         match &txn.op {
             ArchivedOp::Change(change) => self.scan_change(txn, change),
             ArchivedOp::Multi(changes) => changes.iter().for_each(|change| self.scan_change(txn, change)),

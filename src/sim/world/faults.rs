@@ -233,8 +233,8 @@ impl World {
 
     /// Quarantines a server's disk, asserting that it was rolled back, retired or under repair (A8).
     pub(super) fn quarantine(&mut self, server: u16) {
-        let (mends, machine) = (self.is_repairing(server), self.machine(server));
-        let has_lost = mends || std::mem::take(&mut machine.put_back);
+        let (is_repairing, machine) = (self.is_repairing(server), self.machine(server));
+        let has_lost = is_repairing || std::mem::take(&mut machine.put_back);
         // A faulty observer may have had a made-up disk admitted in place of its own.
         assert!(has_lost || self.liars.contains(&server), "A8: server {server} is quarantined although it has lost nothing");
         falconer_wire::mark!("disk quarantined for lost acknowledged writes");
