@@ -40,8 +40,11 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const TICK: Duration = Duration::from_millis(history::TICK_MS);
 
-/// Maximum wait for a core's report. A core that takes longer is omitted.
+/// Maximum wait for a core's counters. Those of a core that takes longer come from the last tick.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// Maximum wait for a core's part of a list, for which nothing can stand in.
+const LIST_WAIT: Duration = Duration::from_secs(20);
 
 /// Maximum wait for the status of peers. Shorter than the timeout of `falconer status`.
 const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
@@ -81,6 +84,7 @@ pub fn start(
         trace_mask: fourletter::TRACE_MASK,
         history: StatsHistory::default(),
         heaviest: TopTracker::default(),
+        last_reports: Vec::new(),
     };
     thread::Builder::new().name("admin".into()).spawn(move || {
         sys::give_way();
@@ -153,6 +157,8 @@ struct AdminHandler {
     trace_mask: i64,
     history: StatsHistory,
     heaviest: TopTracker,
+    /// The reports of the last tick, without their samples.
+    last_reports: Vec<CoreReport>,
 }
 
 impl AdminHandler {
@@ -183,7 +189,7 @@ impl AdminHandler {
 
     /// Lists one core's data watches in pages, so that the core can serve clients in between.
     fn data_watches(&self, core: &CoreHandle) -> impl Iterator<Item = (i64, String)> {
-        let page = move |from| self.query_cores(std::slice::from_ref(core), |to| CoreMessage::DataWatches { from, to }).pop();
+        let page = move |from| self.query_cores(std::slice::from_ref(core), LIST_WAIT, |to| CoreMessage::DataWatches { from, to }).pop();
         std::iter::successors(page(WatchTableCursor::default()), move |last| page(last.next?)).flat_map(|page| page.watches)
     }
 
@@ -193,9 +199,11 @@ impl AdminHandler {
         let stats = self.aggregate(TAKE, &reports);
         self.history.tick(&stats);
         let to_wall = stats.now_ms - stats.uptime_ms as i64;
-        let slowest = reports.iter().flat_map(|report| &report.slowest).map(|request| slow(request, to_wall)).collect();
+        let slowest = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.slowest));
+        let slowest = slowest.map(|request| slow(&request, to_wall)).collect();
         let samples = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.samples));
         self.heaviest.tick(stats.uptime_ms, samples.map(sample_usage), slowest);
+        self.last_reports = reports;
     }
 
     fn aggregate(&self, word: [u8; 4], reports: &[CoreReport]) -> ServerStats {
@@ -326,7 +334,14 @@ impl AdminHandler {
 
     /// Returns the cores' reports, sorted by core.
     fn reports(&self, word: [u8; 4]) -> Vec<CoreReport> {
-        let mut found = self.query_cores(&self.server.cores, |to| CoreMessage::Report { to, word });
+        let wait = if matches!(&word, b"cons" | b"dump") || word == fourletter::SESSIONS { LIST_WAIT } else { REPORT_WAIT };
+        let mut found = self.query_cores(&self.server.cores, wait, |to| CoreMessage::Report { to, word });
+        // Leaving a stalled core out would make counters go backwards, and an ensemble member look standalone.
+        for last in &self.last_reports {
+            if found.iter().all(|report| report.core != last.core) {
+                found.push(last.clone());
+            }
+        }
         found.sort_by_key(|report| report.core);
         found
     }
@@ -335,21 +350,26 @@ impl AdminHandler {
     fn watchers(&self, path: &str) -> NodeWatchers {
         let mail = |to| CoreMessage::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
         let mut all = NodeWatchers::default();
-        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], mail) {
+        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], LIST_WAIT, mail) {
             all.merge(NodeWatchers { total, clients: clients.into_iter().map(watcher).collect() });
         }
         all
     }
 
     /// Sends a request to each core and returns the responses that arrive in time.
-    fn query_cores<T>(&self, cores: &[CoreHandle], mail: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
+    fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, mail: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
         if self.progress.loading().is_some() {
             // The event loops are not running yet.
             return Vec::new();
         }
         let (to, answers) = mpsc::channel();
         cores.iter().for_each(|core| core.post(mail(to.clone())));
-        cores.iter().map_while(|_| answers.recv_timeout(REPORT_WAIT).ok()).collect()
+        drop(to);
+        let responses: Vec<T> = cores.iter().map_while(|_| answers.recv_timeout(wait).ok()).collect();
+        if responses.len() < cores.len() && wait == LIST_WAIT {
+            tracing::warn!(missing = cores.len() - responses.len(), "a list is incomplete because some cores did not respond");
+        }
+        responses
     }
 }
 

@@ -17,6 +17,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 /// Time allowed for a graceful close.
 const CLOSE_MS: u64 = 1000;
+/// Further time for the response to a four-letter command, which can be many megabytes and has no length field to reveal a truncation.
+const SLOW_RESPONSE_MS: u64 = 60_000;
+/// Responses that may use that time at once. This bounds the memory that clients hold by not reading.
+const SLOW_RESPONSES_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SocketPhase {
@@ -60,6 +64,8 @@ pub struct ClientSockets {
     ended: Vec<ConnId>,
     /// Closing connections in the order of their deadline.
     deadlines: VecDeque<(u64, ConnId)>,
+    /// Connections that were still sending a four-letter response at that deadline, each with its extended deadline.
+    slow_responses: Vec<(u64, ConnId)>,
     gone: Vec<ClosedSocket>,
 }
 
@@ -264,10 +270,26 @@ impl ClientSockets {
 
     /// Aborts connections that have missed their close deadline.
     pub fn expire(&mut self, now_ms: u64) {
-        while let Some((_, conn)) = self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
-            self.abort(conn);
-            self.release_if_idle(conn);
+        for (deadline_ms, conn) in std::mem::take(&mut self.slow_responses) {
+            if deadline_ms > now_ms && self.is_sending_four_letter_response(conn) {
+                self.slow_responses.push((deadline_ms, conn));
+            } else {
+                self.abort(conn);
+                self.release_if_idle(conn);
+            }
         }
+        while let Some((_, conn)) = self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms) {
+            if self.slow_responses.len() < SLOW_RESPONSES_MAX && self.is_sending_four_letter_response(conn) {
+                self.slow_responses.push((now_ms + SLOW_RESPONSE_MS, conn));
+            } else {
+                self.abort(conn);
+                self.release_if_idle(conn);
+            }
+        }
+    }
+
+    fn is_sending_four_letter_response(&mut self, conn: ConnId) -> bool {
+        self.get(conn).is_some_and(|socket| socket.awaits_four_letter_response && socket.phase == SocketPhase::Flushing)
     }
 
     /// Returns the connections whose sockets were closed since the last call.

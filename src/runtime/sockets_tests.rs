@@ -15,6 +15,7 @@ on_each_host! {
     a_client_that_has_asked_may_close_its_side_first
     a_client_that_closes_is_let_go_with_a_send_in_flight
     a_client_that_does_not_read_is_cut_off_in_time
+    a_four_letter_response_has_longer_to_be_read
     a_paused_connection_receives_nothing_until_it_is_resumed
 }
 
@@ -134,6 +135,20 @@ fn a_client_that_does_not_read_is_cut_off_in_time(host: IoBackend) {
     rig.run_iteration();
     assert!(!rig.is_gone());
     rig.sockets.expire(100 + CLOSE_MS);
+    rig.until(SocketsFixture::is_gone);
+}
+
+fn a_four_letter_response_has_longer_to_be_read(host: IoBackend) {
+    let (mut rig, _client) = rig(host);
+    rig.sockets.on_four_letter_command(CONN);
+    rig.sockets.send(&mut rig.ring, CONN, vec![0; 32 << 20]);
+    rig.sockets.close(CONN, 0);
+    for now_ms in [CLOSE_MS, CLOSE_MS + SLOW_RESPONSE_MS - 1] {
+        rig.sockets.expire(now_ms);
+        rig.run_iteration();
+        assert!(rig.sockets.is_sending_four_letter_response(CONN));
+    }
+    rig.sockets.expire(CLOSE_MS + SLOW_RESPONSE_MS);
     rig.until(SocketsFixture::is_gone);
 }
 

@@ -363,7 +363,7 @@ def test_a_server_without_a_majority_is_not_ready(read_only):
             server.settings = {**server.settings, "admin.serverPort": port}
         ensemble.servers[0].spawn()
         why = wait_for(ports[0], "/readyz", status=503)
-        while why.startswith("loading"):
+        while why.startswith(("loading", "starting")):
             why = wait_for(ports[0], "/readyz", status=503)
         assert why.startswith("no leader: looking") and ("read-only" in why) == (read_only == "true"), why
         assert metrics(ports[0])["falconer_serving"] == 0

@@ -195,7 +195,8 @@ impl Shard {
             // A request that was lost with its leader has no outcome.
             self.sessions.end_create(id, None);
             self.with_conn(id, |shard, conn| {
-                if conn.phase != ConnPhase::Open {
+                // A four-letter command always gets a response, which closes its connection.
+                if !matches!(conn.phase, ConnPhase::Open | ConnPhase::FourLetter | ConnPhase::Closing) {
                     shard.close_at_limit(conn, ClientLimit::Handshake, "handshake timed out");
                 }
             });
