@@ -1,7 +1,10 @@
 //! The public paths of release 0.1.0, mapped to the workspace crates. Each module re-exports its successor, and adds an alias for
 //! every item that was renamed or moved. `tests/public_paths.rs` fails to compile if a released path is missing.
 
-pub use falconer_runtime::logging;
+pub mod logging {
+    pub use falconer_runtime::logging::*;
+    pub use falconer_runtime::logging::{announce as say, announce_fatal as say_why, print_line as tell};
+}
 pub use falconer_wire::limits;
 pub use falconer_wire::mark;
 pub use falconer_wire::marks;

@@ -42,16 +42,16 @@ fn serve(arguments: &Serve) -> ExitCode {
     let loaded = match arguments.load() {
         Ok(loaded) => loaded,
         Err(error) => {
-            logging::tell(format_args!("{error}"));
+            logging::print_line(format_args!("{error}"));
             return Exit::Usage.into();
         }
     };
     if arguments.settings.check {
-        loaded.warnings.iter().for_each(|warning| logging::tell(format_args!("{warning}")));
+        loaded.warnings.iter().for_each(|warning| logging::print_line(format_args!("{warning}")));
         return cli::print(loaded.config.to_toml(), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
-        logging::tell(format_args!("{error}"));
+        logging::print_line(format_args!("{error}"));
         return Exit::Usage.into();
     }
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -75,7 +75,7 @@ fn serve(arguments: &Serve) -> ExitCode {
         Ok(()) => Exit::Clean.into(),
         Err(error) => {
             let how = if matches!(error, StartError::ZooKeeper { .. }) { format!(": {import}") } else { String::new() };
-            logging::say_why(format_args!("{error}{how}"));
+            logging::announce_fatal(format_args!("{error}{how}"));
             ExitCode::from(error.exit_code())
         }
     }

@@ -20,7 +20,7 @@ fn what_others_say_ends_no_server() {
             left = left.checked_sub(1)?;
             Some(rng.below(n))
         });
-        let (standing, has_history) = member.standing();
+        let (standing, has_history) = member.role_status();
         led += u64::from(matches!(standing, RoleStatus::Leading { .. }));
         followed += u64::from(matches!(standing, RoleStatus::Following { .. }));
         had_history += u64::from(has_history);

@@ -72,7 +72,7 @@ impl IterationBench {
     /// Collects the stats that a shard reports for metrics.
     fn take_stats(&mut self) -> usize {
         let shard = &mut self.server.shards[0];
-        let (figures, times, stages) = (shard.figures(), shard.meter().times().to_vec(), shard.meter().stages().to_vec());
+        let (figures, times, stages) = (shard.stats(), shard.meter().times().to_vec(), shard.meter().stages().to_vec());
         let (samples, slowest) = shard.take_samples();
         figures.sent() as usize + times.len() + stages.len() + samples.len() + slowest.len()
     }

@@ -151,7 +151,7 @@ impl Member {
                     }
                 }
                 16.. => {
-                    if let (RoleStatus::Following { leader, .. }, Some(last)) = (self.node.standing(), self.log.last()) {
+                    if let (RoleStatus::Following { leader, .. }, Some(last)) = (self.node.role_status(), self.log.last()) {
                         let frame = lies::invent_history(&self.known, last.position(), &mut |n| choose(n).unwrap_or(0));
                         self.on_peer_bytes(leader, &frame);
                     }
@@ -166,8 +166,8 @@ impl Member {
     }
 
     /// Returns the server's role and whether it has applied anything. Shows how far a script has progressed.
-    pub fn standing(&self) -> (RoleStatus, bool) {
-        (self.node.standing(), self.published.zxid > Zxid::ZERO)
+    pub fn role_status(&self) -> (RoleStatus, bool) {
+        (self.node.role_status(), self.published.zxid > Zxid::ZERO)
     }
 
     /// Returns the tree, after checking that it passes a scrub and that a snapshot of it loads with the same digest.

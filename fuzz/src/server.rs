@@ -58,6 +58,6 @@ fn check_shard(shard: &mut Shard) {
         assert!(conn.pending.len() <= PENDING_REQUESTS_MAX, "pending requests exceed their bound");
         assert!(conn.output.len() < 2 * OUTPUT_BYTES_MAX + REPLY_BYTES, "the output buffer exceeds its bound");
     }
-    let figures = shard.figures();
+    let figures = shard.stats();
     assert_eq!((figures.unparsed_bytes, figures.queued_bytes), (unparsed, queued), "the shard's byte counts differ from its buffers");
 }

@@ -72,7 +72,7 @@ impl<'a> ActionSchedule<'a> {
 }
 
 /// Computes the recovery times. `ticks` holds the operations completed per 100 ms.
-pub fn judge_recovery(actions: &mut [ActionResult], ticks: &[u32]) {
+pub fn compute_recovery_times(actions: &mut [ActionResult], ticks: &[u32]) {
     let tick_s = TICK_NS as f64 / 1e9;
     let starts: Vec<usize> = actions.iter().map(|action| (action.at_s / tick_s) as usize).collect();
     for (at, action) in actions.iter_mut().enumerate() {
@@ -109,17 +109,17 @@ mod tests {
         let mut ticks = vec![100; 100];
         ticks[32..45].fill(0);
         let mut actions = [action(3.0), action(7.0)];
-        judge_recovery(&mut actions, &ticks);
+        compute_recovery_times(&mut actions, &ticks);
         let recovery = actions[0].recovery_s.unwrap();
         assert!((1.5..2.1).contains(&recovery), "{recovery}");
         assert_eq!(actions[1].recovery_s, Some(0.0));
         ticks[80..].fill(10);
-        judge_recovery(&mut actions, &ticks);
+        compute_recovery_times(&mut actions, &ticks);
         assert_eq!(actions[1].recovery_s, None);
         // 300 operations per second, with one half second of 130 instead of 150.
         let mut few = vec![30; 100];
         few[50..55].fill(26);
-        judge_recovery(&mut actions[..1], &few);
+        compute_recovery_times(&mut actions[..1], &few);
         assert_eq!(actions[0].recovery_s, Some(0.0));
     }
 

@@ -3,7 +3,7 @@
 //! All test nodes are under one root node, which must be empty unless `--force` is given.
 
 use crate::acl::EncodedAcl;
-use crate::actions::{Action, judge_recovery};
+use crate::actions::{Action, compute_recovery_times};
 use crate::args::{FillOptions as FillArgs, LoadArgs, TargetArgs};
 use crate::arrivals::Schedule;
 use crate::clock::StartTime;
@@ -251,7 +251,7 @@ impl RunPlan<'_> {
                 self.measure(|plan, part| plan.feed(shared.clone(), part), observer)?
             }
         };
-        judge_recovery(&mut measured.actions, &measured.tally.ticks);
+        compute_recovery_times(&mut measured.actions, &measured.tally.ticks);
         let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
         Ok(RunResult { measured, checked_at_end })
     }

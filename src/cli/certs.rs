@@ -4,7 +4,7 @@
 use crate::Exit;
 use clap::{Args, Subcommand};
 use falconer_auth::tls::{CertificateSummary, read_store};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -82,7 +82,7 @@ pub fn run(arguments: &Certs) -> Exit {
             Exit::Clean
         }
         Err(what) => {
-            tell_line!("{what}");
+            stderr_line!("{what}");
             Exit::Failed
         }
     }

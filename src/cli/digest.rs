@@ -8,7 +8,7 @@ use clap::Args;
 use falconer_auth::digest::{self, DigestAlgorithm};
 use falconer_core::acl::digest_id;
 use falconer_runtime::config::{self, ConfigError, ConfigSources};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::io::{self, IsTerminal, Read};
 use std::path::PathBuf;
 
@@ -43,7 +43,7 @@ pub fn run(arguments: &Digest) -> Exit {
     match arguments.line() {
         Ok(line) => print(line, Exit::Clean),
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
     }

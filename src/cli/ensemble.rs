@@ -6,7 +6,7 @@
 use crate::Exit;
 use crate::ensemble_files::{LocalEnsemblePlan, LocalServer};
 use clap::Args;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::{die_with_parent, send_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -52,18 +52,18 @@ pub fn run(arguments: &Ensemble) -> Exit {
     let members = match plan.and_then(|plan| plan.write(&arguments.data_dir)) {
         Ok(members) => members,
         Err(what) => {
-            tell_line!("{what}");
+            stderr_line!("{what}");
             return Exit::Usage;
         }
     };
     for LocalServer { id, client_port, peer_port, directory, observer, .. } in &members {
         let role = if *observer { " (an observer)" } else { "" };
-        tell_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}", directory.display());
+        stderr_line!("server {id}{role}: clients on 127.0.0.1:{client_port}, peers on 127.0.0.1:{peer_port}, in {}", directory.display());
     }
     match LocalEnsemble::start(members) {
         Ok(running) => running.wait_for_all(),
         Err(error) => {
-            tell_line!("cannot start the servers: {error}");
+            stderr_line!("cannot start the servers: {error}");
             Exit::Failed
         }
     }
@@ -143,7 +143,7 @@ impl LocalEnsemble {
         if all && !self.announced && self.stopping.is_none() {
             self.announced = true;
             let addresses: Vec<String> = self.members.iter().map(|member| format!("127.0.0.1:{}", member.client_port)).collect();
-            tell_line!("serving clients on {}", addresses.join(","));
+            stderr_line!("serving clients on {}", addresses.join(","));
         }
     }
 
@@ -163,7 +163,7 @@ impl LocalEnsemble {
             (_, false) => format!("; {left} servers are still running. "),
         };
         let again = if rest.is_empty() { String::new() } else { format!("To restart it: {}", member.command_line()) };
-        tell_line!("server {} exited ({how}){rest}{again}", member.id);
+        stderr_line!("server {} exited ({how}){rest}{again}", member.id);
     }
 
     /// Sends SIGTERM to every server. A second SIGTERM makes a server exit immediately.
@@ -177,7 +177,7 @@ impl LocalEnsemble {
     fn kill(&mut self) {
         for (child, member) in self.children.iter_mut().zip(&self.members) {
             if let Some(child) = child {
-                tell_line!("server {} did not stop in time; killing it", member.id);
+                stderr_line!("server {} did not stop in time; killing it", member.id);
                 // The server may have just exited.
                 let _ = child.kill();
             }

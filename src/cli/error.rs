@@ -2,7 +2,7 @@
 
 use crate::Exit;
 use falconer_client::{ProtocolError, SessionError};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::jute::Malformed;
 use falconer_wire::limits::FRAME_BYTES_MAX;
@@ -145,7 +145,7 @@ pub fn each<T>(items: &[T], mut act: impl FnMut(&T) -> Result<(), CliError>) -> 
         match act(item) {
             Err(error) if !error.ends_everything() => {
                 if let Some(before) = failed.replace(error) {
-                    tell_line!("{before}");
+                    stderr_line!("{before}");
                 }
             }
             done => done?,

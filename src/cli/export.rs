@@ -15,7 +15,7 @@ use falconer_core::zab::quorum::Ensemble;
 use falconer_core::zookeeper::{TreeSummary, VERSION_DIR, snapshot_name, write_snapshot};
 use falconer_runtime::config::{self, Config};
 use falconer_runtime::hash_seed;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
@@ -47,7 +47,7 @@ pub fn run(export: &Export) -> Exit {
     match export.run() {
         Ok(text) => print(text, Exit::Clean),
         Err(text) => {
-            tell_line!("{text}");
+            stderr_line!("{text}");
             Exit::Failed
         }
     }
@@ -136,7 +136,7 @@ fn warn_about_minority(sources: &[ExportSource], state: &TreeView) {
     // A server that began standalone without an id has id 0 in its superblock, and is one of those that seem unread.
     if ensemble.is_quorum(|server| unread.iter().skip(usize::from(is_read(0))).any(|unread| *unread == server)) {
         let unread = unread.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-        tell_line!("warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}");
+        stderr_line!("warning: acknowledged writes may be missing, because the data of these voters was not read: {unread}");
     }
 }
 

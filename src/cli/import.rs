@@ -11,7 +11,7 @@ use crate::{Exit, Serve, ServeFlags};
 use clap::Args;
 use falconer_core::zookeeper::{ImportWarning, TreeSummary, ZkHistory, ZkTreeRecords};
 use falconer_runtime::config::{self, Config};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::zxid::Zxid;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ pub fn run(import: &Import) -> Exit {
     match import.run() {
         Ok(()) => Exit::Clean,
         Err((exit, text)) => {
-            tell_line!("{text}");
+            stderr_line!("{text}");
             exit
         }
     }
@@ -84,7 +84,7 @@ impl Import {
     }
 
     fn check_warnings(&self, doubts: &[ImportWarning]) -> Result<(), ImportFailure> {
-        doubts.iter().for_each(|doubt| tell_line!("{doubt}"));
+        doubts.iter().for_each(|doubt| stderr_line!("{doubt}"));
         if doubts.is_empty() || self.accept_doubts {
             return Ok(());
         }

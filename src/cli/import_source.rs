@@ -2,7 +2,7 @@
 //! still has them open.
 
 use falconer_core::zookeeper::{self, ImportWarning, VERSION_DIR, ZkDataFiles, ZkHistory, ZkLoadError};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -109,7 +109,7 @@ impl Read for ProgressReader {
         let len = self.file.read(into)?;
         self.done += len as u64;
         if let Some(shown) = self.shown.filter(|shown| shown.elapsed() > PROGRESS_EVERY) {
-            tell_line!("reading {}: {} of {} MB", self.name, self.done >> 20, self.total >> 20);
+            stderr_line!("reading {}: {} of {} MB", self.name, self.done >> 20, self.total >> 20);
             self.shown = Some(shown + shown.elapsed());
         }
         Ok(len)

@@ -2,7 +2,7 @@
 //! speaks the ZooKeeper protocol, so no other client needs to be installed. Results go to standard output and diagnostics to standard
 //! error. Session logic that library users need belongs in `client`, not here.
 
-// Output goes through `CommandOutput` and `tell_line!`, which escape control characters.
+// Output goes through `CommandOutput` and `stderr_line!`, which escape control characters.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
@@ -81,7 +81,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
 use commands::with_two_dashes;
 use error::CliError;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use overview::definition;
 
 /// Exit codes. Scripts and service managers rely on the numbers.
@@ -195,7 +195,7 @@ pub fn run(client: &Client) -> Exit {
         Err(error) if error.is_closed_pipe() => Exit::Clean,
         Err(CliError::Nothing) => Exit::Failed,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
     }

@@ -5,7 +5,7 @@ use crate::output::print;
 use crate::overview::definition;
 use clap::{Arg, Args, Command};
 use clap_complete::Shell;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::path::PathBuf;
 
 /// Print a shell completion script.
@@ -46,7 +46,7 @@ pub fn man(arguments: &Man) -> Exit {
     match std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(with_dashes(program), directory)) {
         Ok(()) => Exit::Clean,
         Err(error) => {
-            tell_line!("cannot write the man pages to {}: {error}", directory.display());
+            stderr_line!("cannot write the man pages to {}: {error}", directory.display());
             Exit::Failed
         }
     }

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_runtime::admin::date::date;
-use falconer_runtime::logging::{Escaped, escape_message, tell_line};
+use falconer_runtime::logging::{Escaped, escape_message, stderr_line};
 use falconer_wire::record::Stat;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -24,7 +24,7 @@ pub fn print(text: impl AsRef<[u8]>, exit: Exit) -> Exit {
     let mut out = CommandOutput::new(false, false);
     match out.write_all(text.as_ref()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             Exit::Failed
         }
         _ => exit,

@@ -7,7 +7,7 @@ use clap::Args;
 use falconer_core::log::loss::describe_loss;
 use falconer_core::log::recovery::{RecoveredLog, RecoveryError};
 use falconer_core::log::segment;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use std::path::PathBuf;
 
@@ -36,7 +36,7 @@ pub fn run(recover: &Recover) -> Exit {
     let disk = match FileDisk::open_existing(&recover.data_dir, log_dir) {
         Ok(disk) => disk,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             return Exit::Failed;
         }
     };
@@ -44,7 +44,7 @@ pub fn run(recover: &Recover) -> Exit {
         (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new) {
             Ok(text) => (text, Exit::Clean),
             Err(error) => {
-                tell_line!("{error}");
+                stderr_line!("{error}");
                 return Exit::Failed;
             }
         },

@@ -10,7 +10,7 @@ use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use falconer_runtime::admin::membership;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
-use falconer_runtime::logging::{Escaped, tell_line};
+use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{self, SurveyOptions, survey};
 use falconer_wire::members::decode_optional_id;
 use serde_json::json;
@@ -42,7 +42,7 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             return error.exit();
         }
     };
@@ -73,7 +73,7 @@ pub(crate) fn confirm_on(to: &ClientConnection, change: &str, out: &mut CommandO
         let survey_options = SurveyOptions { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
         let mut named = address.split('/').next().unwrap_or_default().split(',');
         let status = named.find_map(|server| survey::status(server.trim(), &survey_options).ok().filter(|status| status.serving));
-        tell_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
+        stderr_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
     }
     out.confirm(change)
 }

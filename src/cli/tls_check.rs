@@ -6,7 +6,7 @@ use crate::{CliError, Exit};
 use clap::{Args, Subcommand};
 use falconer_auth::tls::{BadCertificate, CertificateSummary, HandshakeProbe, KeyStore, check_chain, is_ca, is_for, meaning};
 use falconer_runtime::admin::date::date;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{self, ErrorKind, Read, Write};
@@ -51,7 +51,7 @@ pub fn run(command: &TlsCommand) -> Exit {
         Ok(false) => Exit::Failed,
         Err(error) if error.is_closed_pipe() => Exit::Clean,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
     }
@@ -99,7 +99,7 @@ impl TlsCheck {
         let (own, trusted) = self.tls.access()?.stores()?;
         let mut report = CheckReport { out, good: true };
         if let Err(error) = self.connect() {
-            report.record(false, &format!("cannot connect to {}: {}", self.server, self.why_unreachable(&error)))?;
+            report.record(false, &format!("cannot connect to {}: {}", self.server, self.explain_unreachable(&error)))?;
             return Ok(false);
         }
         report.record(true, &format!("connected to {}", self.server))?;
@@ -113,7 +113,7 @@ impl TlsCheck {
         let HandshakeAttempt { seen, outcome, .. } = attempts.swap_remove(best);
         if versions.is_empty() {
             let error = outcome.err().unwrap_or_else(|| ErrorKind::InvalidData.into());
-            report.record(false, &format!("no TLS: {}", self.why_no_tls(&error)))?;
+            report.record(false, &format!("no TLS: {}", self.explain_no_tls(&error)))?;
             return Ok(false);
         }
         report.record(true, &format!("the server supports {}", versions.join(" and ")))?;
@@ -144,7 +144,7 @@ impl TlsCheck {
         Ok(stream)
     }
 
-    fn why_unreachable(&self, error: &io::Error) -> String {
+    fn explain_unreachable(&self, error: &io::Error) -> String {
         match error.kind() {
             ErrorKind::InvalidInput => "expected HOST:PORT".into(),
             ErrorKind::ConnectionRefused => {
@@ -197,12 +197,12 @@ impl TlsCheck {
         match trusted.map(|trusted| (check_chain(chain, trusted, now.clamp(first, last) as u64), trusted)) {
             None => report.note("the issuer was not verified: pass --tls-ca"),
             Some((Ok(()), _)) => report.record(true, "the certificate is trusted by --tls-ca"),
-            Some((Err(bad), trusted)) => report.record(false, &why_not_trusted(bad, trusted)),
+            Some((Err(bad), trusted)) => report.record(false, &explain_untrusted(bad, trusted)),
         }
     }
 
     /// Explains why the server sent no certificate, probing in plain text to identify the service.
-    fn why_no_tls(&self, error: &io::Error) -> String {
+    fn explain_no_tls(&self, error: &io::Error) -> String {
         let refusal = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         if let Some(refusal @ rustls::Error::AlertReceived(_)) = refusal {
             return meaning(refusal);
@@ -245,7 +245,7 @@ fn check_session_survives(stream: &mut StreamOwned<ClientConnection, TcpStream>)
     }
 }
 
-fn why_not_trusted(bad: BadCertificate, trusted: &KeyStore) -> String {
+fn explain_untrusted(bad: BadCertificate, trusted: &KeyStore) -> String {
     match bad {
         BadCertificate::Foreign => {
             let describe =

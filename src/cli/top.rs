@@ -11,7 +11,7 @@ use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::fourletter;
 use falconer_runtime::admin::top::{Slow, Top, TopEntry};
-use falconer_runtime::logging::{Escaped, tell_line};
+use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{SurveyOptions, four_letters, survey};
 use ratatui::Frame;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
@@ -69,7 +69,7 @@ pub fn run(arguments: &TopArguments) -> Exit {
         match arguments.tls.servers(arguments.server.as_deref()).and_then(|servers| Ok((servers, arguments.tls.access()?))) {
             Ok(servers) => servers,
             Err(error) => {
-                tell_line!("{error}");
+                stderr_line!("{error}");
                 return error.exit();
             }
         };
@@ -110,7 +110,7 @@ pub fn run(arguments: &TopArguments) -> Exit {
 }
 
 fn fail(why: &str) -> Exit {
-    tell_line!("{why}");
+    stderr_line!("{why}");
     Exit::Failed
 }
 

@@ -12,7 +12,7 @@ use crate::path;
 use crate::progress::NodeProgress;
 use crate::walk::{SubtreeWalk, WalkedNode, typed_stat};
 use falconer_core::tree::owner::NodeOwner;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -79,7 +79,7 @@ pub fn reports_types(server: &ClientConnection) -> Result<bool, CliError> {
 /// Warns an interactive user that a source does not report node types. In a script, the warning would appear on every run.
 pub fn warn_about_types() {
     if std::io::stderr().is_terminal() {
-        tell_line!("the source does not report node types: any containers and TTL nodes are copied as persistent nodes");
+        stderr_line!("the source does not report node types: any containers and TTL nodes are copied as persistent nodes");
     }
 }
 
@@ -206,7 +206,7 @@ pub fn write_subtree(
             // The root node always exists, so it is not a conflict.
             Some(_) if entry.path == path::ROOT => {
                 if entry.acl.is_some() || entry.data.is_some_and(|data| !data.is_empty()) {
-                    tell_line!("the data and the ACL of / are not copied, because it already exists");
+                    stderr_line!("the data and the ACL of / are not copied, because it already exists");
                 }
             }
             Some(_) => return Err(CliError::refused(opcode::CREATE, Code::NODE_EXISTS, &entry.path)),

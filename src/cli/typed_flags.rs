@@ -5,7 +5,7 @@
 use crate::error::CliError;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 
 /// The ids of the arguments on the command line. It must be the first field of a command, because parsing a field consumes its matches.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl TypedFlags {
 
     /// Warns about each of `ids` that was given. For options that cannot change the result, such as unneeded credentials.
     pub fn warn(&self, ids: &[&str], reason: &str) {
-        self.among(ids).for_each(|flag| tell_line!("{flag} has no effect {reason}"));
+        self.among(ids).for_each(|flag| stderr_line!("{flag} has no effect {reason}"));
     }
 
     pub fn contains(&self, id: &str) -> bool {

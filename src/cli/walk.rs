@@ -8,7 +8,7 @@ use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::path;
 use falconer_client::ClientReply;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::record::Stat;
@@ -170,7 +170,7 @@ impl SubtreeWalk {
             let (answer, typed) = match answer.checked(&ahead.path).and_then(|answer| Ok((answer, typed?))) {
                 Err(error) if ahead.depth > 0 && (error.is(Code::NO_NODE) || error.is(Code::NO_AUTH)) => {
                     if error.is(Code::NO_AUTH) {
-                        tell_line!("{error}");
+                        stderr_line!("{error}");
                         self.unreadable += 1;
                     }
                     ahead.listing = Some(WalkListing::Gone);
@@ -220,7 +220,7 @@ pub fn data_of(
         match answer.checked(&node.path) {
             Err(error) if error.is(Code::NO_NODE) => {}
             Err(error) if error.is(Code::NO_AUTH) => {
-                tell_line!("{error}");
+                stderr_line!("{error}");
                 unreadable += 1;
             }
             answer => each(node, answer?.reply())?,

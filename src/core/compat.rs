@@ -4,23 +4,26 @@ use crate::acl::identities::Identities;
 use crate::acl::schemes::AuthSchemes;
 use crate::conn_id::ConnId;
 use crate::pipeline::{Pipeline, ShardMessage};
+use crate::prepare::overlay::Overlay;
 use crate::prepare::quota::QuotaEnforcer;
-use crate::sequencer::Sequencer;
+use crate::sequencer::{Sequencer, SequencerStats};
 use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
 use crate::shard::sampler::RequestSampler;
-use crate::shard::{Shard, WatchSample};
+use crate::shard::{Shard, ShardStats, WatchSample};
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
-use crate::zab::Zab;
+use crate::zab::{RoleStatus, Zab};
 use falconer_wire::record::AuthId;
 use std::fmt::Display;
 
 /// Defines a deprecated forwarder for each `Type::old(arguments) -> Result => new;`.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! renamed {
     ($($owner:ident::$old:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)? => $new:ident;)*) => {$(
         impl $owner {
             #[doc(hidden)]
-            #[deprecated(note = "renamed; src/core/compat.rs lists the new names")]
+            #[deprecated(note = "renamed; compat.rs in this crate lists the new names")]
             pub fn $old($($argument: $kind),*) $(-> $result)? {
                 Self::$new($($argument),*)
             }
@@ -33,14 +36,19 @@ renamed! {
     ClientConn::ends_next(self: &Self) -> bool => is_close_next;
     ClientConn::reads_next(self: &Self) -> bool => is_held_next;
     LatencyMeter::has_news(self: &Self) -> bool => has_unsent;
+    Overlay::goes_with_session(self: &Self, owner: i64) -> bool => is_owner_closing;
     Pipeline::tiding(self: &Self) -> Option<&ShardMessage> => next_shard_message;
     Pipeline::told(self: &mut Self) => pop_shard_message;
     QuotaEnforcer::figures_alone(self: &Self) -> QuotaEnforcer => usage_only;
     RequestSampler::is_dear(self: &Self, work: u64) -> bool => is_expensive;
     RequestSampler::passes(self: &mut Self, work: u64) -> bool => skips;
     Sequencer::begin_anew(self: &mut Self) => forget_sessions;
+    Sequencer::figures(self: &Self) -> SequencerStats => stats;
     Sequencer::is_mending(self: &Self) -> bool => is_repairing;
     Sequencer::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
+    Sequencer::obstacle(self: &Self) -> Option<String> => no_leader_reason;
+    Sequencer::standing(self: &Self) -> RoleStatus => role_status;
+    Shard::figures(self: &Self) -> ShardStats => stats;
     Shard::has_arrears(self: &Self) -> bool => has_event_backlog;
     Shard::has_dismissed_all(self: &Self) -> bool => is_draining_all;
     Shard::has_writes_under_way(self: &Self) -> bool => has_writes_in_flight;
@@ -56,4 +64,6 @@ renamed! {
     Zab::is_mending(self: &Self) -> bool => is_repairing;
     Zab::lacks_room(self: &Self) -> bool => lacks_disk_space;
     Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
+    Zab::obstacle(self: &Self) -> Option<String> => no_leader_reason;
+    Zab::standing(self: &Self) -> RoleStatus => role_status;
 }

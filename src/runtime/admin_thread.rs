@@ -87,7 +87,7 @@ pub fn start(
         last_reports: Vec::new(),
     };
     thread::Builder::new().name("admin".into()).spawn(move || {
-        sys::give_way();
+        sys::lower_priority();
         let mut next_tick = Instant::now() + TICK;
         loop {
             if Instant::now() >= next_tick {

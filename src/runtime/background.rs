@@ -69,7 +69,7 @@ pub fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mps
     let (sender, reads) = mpsc::channel::<LongRead>();
     thread::Builder::new().name(format!("reads-{core}")).spawn(move || {
         let _abort = AbortOnPanic;
-        sys::give_way();
+        sys::lower_priority();
         reads.iter().for_each(|read| server.cores[core].post(CoreMessage::LongReply(read.answer())));
     })?;
     Ok(sender)

@@ -104,7 +104,7 @@ impl<T: Send + Sync> CommitProducer<T> {
 
 impl<T: Send + Sync> CommitReader<T> {
     /// Returns true if there are published batches that this shard has not applied.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.published() != self.cursor
     }
 
@@ -159,7 +159,7 @@ mod tests {
         producer.reclaim(|batch| back.push(Arc::try_unwrap(batch).expect("no other reference remains")));
         assert_eq!(back, [0, 1, 2, 3]);
         producer.publish(Arc::new(4)).unwrap();
-        assert!(readers[0].has_news());
+        assert!(readers[0].has_pending());
     }
 
     #[cfg(not(feature = "loom"))]

@@ -128,7 +128,7 @@ impl CoreLoop {
                 (CoreMessage::Exit, _) => self.exiting = true,
                 (CoreMessage::Pipeline(mail), pipeline) => {
                     let pipeline = pipeline.as_mut().expect("only the pipeline core receives pipeline messages");
-                    pipeline.mail(&mut self.ring, mail, now);
+                    pipeline.on_message(&mut self.ring, mail, now);
                 }
                 (CoreMessage::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
@@ -142,7 +142,7 @@ impl CoreLoop {
                     // The requester may have timed out.
                     let _ = to.send(report);
                 }
-                (mail, _) => self.shard.mail(&mut self.ring, mail),
+                (mail, _) => self.shard.on_message(&mut self.ring, mail),
             }
         }
     }
@@ -160,7 +160,7 @@ impl CoreLoop {
             return;
         }
         self.server.cores[self.core].sleep.announce();
-        if self.has_news() {
+        if self.has_pending() {
             self.submit();
         } else {
             let (completions, wait) = self.wake_window.plan(self.handled, idle - polled);
@@ -174,7 +174,7 @@ impl CoreLoop {
         let end = Instant::now() + limit;
         loop {
             self.submit();
-            let has_work = self.ring.has_completions() || self.has_news();
+            let has_work = self.ring.has_completions() || self.has_pending();
             if has_work || Instant::now() >= end {
                 return has_work;
             }
@@ -182,8 +182,8 @@ impl CoreLoop {
         }
     }
 
-    fn has_news(&self) -> bool {
-        self.shard.has_news() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_news)
+    fn has_pending(&self) -> bool {
+        self.shard.has_pending() || self.pipeline.as_ref().is_some_and(PipelineDriver::has_pending)
     }
 
     fn submit(&mut self) {

@@ -20,7 +20,7 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
     let (sender, reads) = mpsc::channel::<(usize, ArchiveRead)>();
     std::thread::Builder::new().name("archive".into()).spawn(move || {
         let _abort = AbortOnPanic;
-        sys::give_way();
+        sys::lower_priority();
         let (mut archive, mut free_bytes, mut next_measure_ms) = (FeedArchive::new(disk, server.feed.clone()), 0, 0);
         loop {
             let received = reads.recv_timeout(EXPIRE_EVERY);

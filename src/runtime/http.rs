@@ -103,17 +103,17 @@ pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, 
         operators: OperatorAuth::new(config),
         traversals: Arc::new(Semaphore::new(1)),
         body_bytes_max: config.client.frame_bytes_max,
-        enforces_authentication: config.admits_nobody_unknown(),
+        enforces_authentication: config.requires_authentication(),
         enforces_encryption: !config.client.plaintext,
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(WORKER_KEEP_ALIVE).build()?;
     // tokio panics if it has no worker for blocking tasks and cannot start one, so the first is started now.
-    runtime.spawn_blocking(sys::give_way);
+    runtime.spawn_blocking(sys::lower_priority);
     for listener in admin.into_iter().chain(metrics) {
         runtime.spawn(listener.run(state.clone(), routes::router(&state, listener.is_admin)));
     }
     thread::Builder::new().name("http".into()).spawn(move || {
-        sys::give_way();
+        sys::lower_priority();
         runtime.block_on(std::future::pending::<()>());
     })?;
     Ok(HttpServer(Some(state)))
@@ -153,7 +153,7 @@ impl HttpState {
                 return Ok(view);
             }
         }
-        let why = self.stats(*b"srvr", Box::default()).await.why_not_ready().unwrap_or_else(|| "it has just started; try again".into());
+        let why = self.stats(*b"srvr", Box::default()).await.not_ready_reason().unwrap_or_else(|| "it has just started; try again".into());
         Err(HttpResponse::refusal(503, &format!("This server is not serving clients: {why}.")))
     }
 }

@@ -40,7 +40,7 @@ pub fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mps
     let (keys, server) = (Arc::new(keys), server.clone());
     let (sender, tokens) = mpsc::channel::<KerberosRequest>();
     thread::Builder::new().name("kerberos".into()).spawn(move || {
-        sys::give_way();
+        sys::lower_priority();
         for KerberosRequest { core, conn, exchange, bytes } in tokens {
             let mut exchange = exchange.unwrap_or_else(|| Box::new(KerberosExchange::new(GssAcceptor::new(keys.clone()))));
             let step = match exchange.step(&bytes) {

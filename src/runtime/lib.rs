@@ -18,6 +18,7 @@ mod audit;
 mod background;
 mod certificates;
 pub mod commit_ring;
+mod compat;
 pub mod config;
 mod control;
 mod core_loop;

@@ -163,13 +163,13 @@ impl Drop for AbortOnPanic {
 
 /// Exits after a disk failure. Nothing more is sent to clients or peers, since it could depend on data that is not durable.
 pub fn die(failure: &dyn Display) -> ! {
-    logging::say_why(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
+    logging::announce_fatal(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
     std::process::exit(EXIT_DISK_FAILED)
 }
 
 /// Exits because a step that only a restart can repeat has run out of a resource. Service managers restart the server.
 pub fn give_up(shortage: &dyn Display) -> ! {
-    logging::say_why(format_args!("{shortage}. Exiting; the disk has not failed, so the server can be started again"));
+    logging::announce_fatal(format_args!("{shortage}. Exiting; the disk has not failed, so the server can be started again"));
     std::process::exit(1)
 }
 
@@ -182,7 +182,7 @@ pub fn restart_with(arguments: Vec<OsString>) {
 
 /// Re-executes this program in the same process.
 pub fn restart(why: &str) -> ! {
-    logging::say(format_args!("restarting: {why}"));
+    logging::announce(format_args!("restarting: {why}"));
     // The new program inherits this thread's affinity, and would otherwise run on one CPU.
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())

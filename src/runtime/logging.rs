@@ -20,7 +20,7 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 const MODULES: &str = env!("FALCONER_MODULES");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
 const LEADING_DIRECTIVES: &str = "glommio=error";
-/// Follows the user's directives, so that [`say`] and [`say_why`] are never filtered out.
+/// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered out.
 const TRAILING_DIRECTIVES: &str = concat!(module_path!(), "=info");
 
 /// The `falconer::` module paths that filters accept, and the log targets that they stand for. The first match applies.
@@ -105,38 +105,38 @@ pub fn change(levels: &str) -> Result<(), String> {
     let filter = filter(levels)?;
     let log = LOG.get().ok_or("logging is not enabled in this process")?;
     (log.change)(filter)?;
-    say(format_args!("log filter changed to {}", Escaped(levels)));
+    announce(format_args!("log filter changed to {}", Escaped(levels)));
     Ok(())
 }
 
 /// Writes one message to standard error, escaped and without interleaving with other threads. Ignores write errors, on which `eprintln!`
 /// would panic.
-pub fn tell(what: Arguments<'_>) {
+pub fn print_line(what: Arguments<'_>) {
     let _ = std::io::stderr().write_all(format!("falconer: {}\n", escape_message(what)).as_bytes());
 }
 
-/// Calls [`tell`] with `eprintln!`-style arguments.
+/// Calls [`print_line`] with `eprintln!`-style arguments.
 #[doc(hidden)]
 #[macro_export]
-macro_rules! tell_line {
-    ($($what:tt)*) => { $crate::logging::tell(format_args!($($what)*)) };
+macro_rules! stderr_line {
+    ($($what:tt)*) => { $crate::logging::print_line(format_args!($($what)*)) };
 }
 #[doc(hidden)]
-pub use tell_line;
+pub use stderr_line;
 
 /// Prints a message regardless of the log filter: as a plain line, or as an info event if the log format is JSON.
-pub fn say(what: impl Display) {
+pub fn announce(what: impl Display) {
     match is_json() {
         true => tracing::info!("{what}"),
-        false => tell(format_args!("{what}")),
+        false => print_line(format_args!("{what}")),
     }
 }
 
-/// Like [`say`], for the error that ends the process.
-pub fn say_why(what: impl Display) {
+/// Like [`announce`], for the error that ends the process.
+pub fn announce_fatal(what: impl Display) {
     match is_json() {
         true => tracing::error!("{what}"),
-        false => tell(format_args!("{what}")),
+        false => print_line(format_args!("{what}")),
     }
 }
 

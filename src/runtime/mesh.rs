@@ -260,7 +260,7 @@ enum ByteRingEntry<R> {
 
 impl ByteConsumer {
     /// Returns true if there are published records that have not been read.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 
@@ -397,7 +397,7 @@ impl<T: Copy + Send> SlotProducer<T> {
 
 impl<T: Copy + Send> SlotConsumer<T> {
     /// Returns true if there are published values that have not been read.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         self.ring.written.0.load(Ordering::Acquire) != self.read
     }
 

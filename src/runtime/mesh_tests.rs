@@ -21,7 +21,7 @@ mod plain {
             assert_eq!(producer.push_all(&mut record(&payload)), 1);
             assert_eq!(consumer.drain(10, |bytes| bytes == payload), 1);
         }
-        assert!(!consumer.has_news());
+        assert!(!consumer.has_pending());
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod plain {
             let mut expected = 0;
             while expected < COUNT {
                 sleep.announce();
-                if !consumer.has_news() {
+                if !consumer.has_pending() {
                     thread::park();
                 }
                 sleep.awake();
@@ -206,7 +206,7 @@ mod model {
             let mut seen = 0;
             while seen < 2 {
                 sleep.announce();
-                if consumer.has_news() {
+                if consumer.has_pending() {
                     sleep.awake();
                 } else {
                     let mut rung = waker.0.lock().unwrap();

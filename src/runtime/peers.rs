@@ -289,7 +289,7 @@ impl PeerLinkDriver {
     }
 
     /// Returns true if there are unconsumed events.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.events.is_empty()
     }
 

@@ -63,7 +63,7 @@ impl SnapshotPreload {
 /// Loads a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular load path hits the
 /// same error and reports it.
 fn load_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_bytes: &AtomicU64) -> Option<TreeState> {
-    let ((sender, chunks), (give_back, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+    let ((sender, chunks), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         let hand_on = |chunk: &[u8]| {
             let mut copy: Vec<u8> = spares.try_recv().unwrap_or_default();
@@ -81,7 +81,7 @@ fn load_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_
         for chunk in chunks {
             loader.push(&chunk);
             // The reader exits after the last chunk.
-            let _ = give_back.send(chunk);
+            let _ = recycle.send(chunk);
         }
         reader.join().expect("the loader thread panicked").ok()
     })?;
@@ -111,7 +111,7 @@ pub fn replay_log(
     if state.applied() == recovered.committed {
         return Ok(state);
     }
-    let ((sender, batches), (give_back, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+    let ((sender, batches), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         // Undo the pinning inherited from the parent thread. A failure only slows startup.
         let _ = sys::stay_on(&sys::allowed_cpus());
@@ -124,7 +124,7 @@ pub fn replay_log(
         for batch in batches {
             replay(&mut state, &batch);
             // The reader exits after the last batch.
-            let _ = give_back.send(batch.into_buffer());
+            let _ = recycle.send(batch.into_buffer());
         }
         reader.join().expect("the loader thread panicked")?;
         Ok(state)

@@ -48,7 +48,7 @@ pub fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, ProbeError> 
         Ok(()) => Ok(IoBackend::Uring),
         Err(error) if wanted == IoRuntime::Uring => Err(error),
         Err(error) => {
-            logging::say(format_args!("running on epoll, which {EPOLL_COST}: {error}"));
+            logging::announce(format_args!("running on epoll, which {EPOLL_COST}: {error}"));
             Ok(IoBackend::Epoll)
         }
     }

@@ -56,7 +56,7 @@ pub(crate) fn restart_corrupt_server(disk: &FileDisk, corruption: &Corruption, a
     let last = last_repair(disk.dirs().0).unwrap_or_default();
     let earlier = if is_recent(&last, wall_ms) { last.in_a_row } else { 0 };
     let Some(repair) = choose(corruption, allowed, earlier, has_room_for_quarantine(disk)) else {
-        logging::say_why(format_args!(
+        logging::announce_fatal(format_args!(
             "{corruption}, although it was repaired {earlier} times in a row. Exiting. Test or replace the machine, then delete {}",
             disk.path(REPAIR_FILE)
         ));

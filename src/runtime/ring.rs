@@ -69,7 +69,7 @@ pub struct WriteTarget {
     pub dsync: bool,
 }
 
-/// A buffer of received bytes. It must be returned with [`IoRing::give_back`], not dropped.
+/// A buffer of received bytes. It must be returned with [`IoRing::recycle`], not dropped.
 #[derive(Debug)]
 pub struct ReceivedBuffer {
     buffer: u16,
@@ -224,8 +224,8 @@ impl IoRing {
     }
 
     /// Returns a receive buffer to the ring. Must be called in the iteration that received it.
-    pub fn give_back(&mut self, data: ReceivedBuffer) {
-        on!(self, host => host.give_back(data));
+    pub fn recycle(&mut self, data: ReceivedBuffer) {
+        on!(self, host => host.recycle(data));
     }
 
     // ---- waiting and completions

@@ -50,7 +50,7 @@ fn schemes(config: &Config) -> AuthSchemes {
     AuthSchemes {
         x509: config.client.takes_tls() || named("x509"),
         super_certificate: config.auth.super_certificate.clone(),
-        sasl: config.sasl.has_somebody() || named("sasl"),
+        sasl: config.sasl.has_users() || named("sasl"),
         users: config.sasl.users.clone(),
         kerberos: config.sasl.kerberos.is_some(),
         super_sasl: config.sasl.super_users.clone(),

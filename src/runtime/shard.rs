@@ -129,7 +129,7 @@ impl ShardDriver {
     /// Shares this shard's count of requests in flight and reads the others'. The result may be one iteration old.
     fn share_outstanding(&mut self) {
         let Some(shared) = &mut self.outstanding_shared else { return };
-        let (ours, all) = (self.machine.figures().outstanding, &self.channels.server.outstanding);
+        let (ours, all) = (self.machine.stats().outstanding, &self.channels.server.outstanding);
         // A decrease wraps around, which still yields the correct sum.
         let total = match ours.wrapping_sub(*shared) {
             0 => all.load(Ordering::Relaxed),
@@ -140,8 +140,8 @@ impl ShardDriver {
     }
 
     /// Returns true if batches or responses are waiting for the next iteration.
-    pub fn has_news(&self) -> bool {
-        self.channels.commits.has_news() || self.channels.downs.has_news()
+    pub fn has_pending(&self) -> bool {
+        self.channels.commits.has_pending() || self.channels.downs.has_pending()
     }
 
     // ---- events
@@ -182,7 +182,7 @@ impl ShardDriver {
                 }
             }
         }
-        ring.give_back(data);
+        ring.recycle(data);
     }
 
     /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this iteration's budget.
@@ -205,7 +205,7 @@ impl ShardDriver {
             }
         }
         while start.elapsed() < HANDSHAKE_BUDGET
-            && let Some((conn, verdict)) = self.tls.judge_next()
+            && let Some((conn, verdict)) = self.tls.reverify_next()
         {
             if let Err(error) = verdict {
                 self.machine.on_tls_error(conn, &error);
@@ -260,7 +260,7 @@ impl ShardDriver {
     }
 
     /// Handles a control message addressed to the shard.
-    pub fn mail(&mut self, ring: &mut IoRing, mail: CoreMessage) {
+    pub fn on_message(&mut self, ring: &mut IoRing, mail: CoreMessage) {
         match mail {
             CoreMessage::Certificates(acceptor) => self.tls.set_acceptor(acceptor),
             CoreMessage::Serve(listener, port) => {

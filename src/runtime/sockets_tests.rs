@@ -51,7 +51,7 @@ impl SocketsFixture {
                     if self.sockets.received(token, more).is_some() {
                         self.received.extend_from_slice(self.ring.bytes(&data));
                     }
-                    self.ring.give_back(data);
+                    self.ring.recycle(data);
                     if self.received == b"srvr" {
                         self.sockets.on_four_letter_command(CONN);
                     }

@@ -328,7 +328,7 @@ impl RunningServer {
                 }
                 Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) if loading == 0 => self.join()?,
-                Err(mpsc::RecvTimeoutError::Timeout) => logging::say(format_args!("loading data: {}", self.progress)),
+                Err(mpsc::RecvTimeoutError::Timeout) => logging::announce(format_args!("loading data: {}", self.progress)),
                 Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
             }
         }
@@ -373,7 +373,7 @@ impl RunningServer {
             self.accept_clients()?;
         }
         tracing::info!(elapsed_ms = self.started.elapsed().as_millis() as u64, "server started");
-        logging::say(format_args!("serving clients on {}", self.listeners));
+        logging::announce(format_args!("serving clients on {}", self.listeners));
         Ok(())
     }
 

@@ -64,7 +64,7 @@ impl TlsLayer {
     }
 
     /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
-    pub fn judge_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
+    pub fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
         let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
         Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.judge_again(&acceptor))))
     }

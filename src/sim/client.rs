@@ -66,7 +66,7 @@ struct Misbehaviours {
 impl Misbehaviours {
     fn roll(focus: WorkloadFocus, rng: &mut SimRng) -> Misbehaviours {
         let mut bad = || rng.chance(25);
-        let manners = Misbehaviours {
+        let misbehaviours = Misbehaviours {
             falls_silent: bad(),
             stops_reading: bad(),
             halves_frames: bad(),
@@ -76,9 +76,9 @@ impl Misbehaviours {
         };
         match focus {
             // Recipes give no guarantees to clients that share a session.
-            WorkloadFocus::Recipes => Misbehaviours { takes_over: false, ..manners },
-            WorkloadFocus::Permissions => Misbehaviours { takes_over: true, ..manners },
-            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => manners,
+            WorkloadFocus::Recipes => Misbehaviours { takes_over: false, ..misbehaviours },
+            WorkloadFocus::Permissions => Misbehaviours { takes_over: true, ..misbehaviours },
+            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => misbehaviours,
         }
     }
 }
@@ -108,7 +108,7 @@ pub struct SimClient {
     pub(crate) tests_quota: bool,
     id: u64,
     rng: SimRng,
-    manners: Misbehaviours,
+    misbehaviours: Misbehaviours,
     /// Reconnects at once when its connection breaks.
     eager: bool,
     /// Reads are linearizable without a preceding sync.
@@ -141,7 +141,7 @@ pub struct SimClient {
     silent_until_ms: u64,
     deaf_until_ms: u64,
     credentials: Vec<Vec<u8>>,
-    beliefs: ClientWatches,
+    expected_watches: ClientWatches,
     recent: Vec<String>,
     values: u64,
 }
@@ -159,7 +159,7 @@ impl SimClient {
             must_write: false,
             tests_quota: false,
             id,
-            manners: Misbehaviours::roll(focus, &mut rng),
+            misbehaviours: Misbehaviours::roll(focus, &mut rng),
             linearizable_reads,
             eager: focus == WorkloadFocus::Registers,
             only_reads: focus == WorkloadFocus::Registers && id % 2 == 1,
@@ -185,7 +185,7 @@ impl SimClient {
             silent_until_ms: 0,
             deaf_until_ms: 0,
             credentials: restores.then(|| SUPER.to_vec()).into_iter().collect(),
-            beliefs: ClientWatches::default(),
+            expected_watches: ClientWatches::default(),
             recent: Vec::new(),
             values: 0,
         }
@@ -200,7 +200,7 @@ impl SimClient {
 
     /// Disables all misbehaviour.
     pub fn behave(&mut self) {
-        self.manners = Misbehaviours::default();
+        self.misbehaviours = Misbehaviours::default();
         (self.silent_until_ms, self.deaf_until_ms, self.next_connect_ms) = (0, 0, 0);
     }
 
@@ -246,17 +246,17 @@ impl SimClient {
     /// Sends the handshake on a new connection. Returns the checker's id for it.
     pub fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
         assert!(self.link.is_none(), "one connection at a time");
-        if self.manners.stays_away && self.rng.chance(20) {
+        if self.misbehaviours.stays_away && self.rng.chance(20) {
             self.forget_session(checker);
         }
-        if self.borrowed && !self.manners.takes_over {
+        if self.borrowed && !self.misbehaviours.takes_over {
             // Keeps two well-behaved clients from competing for a session forever.
             self.forget_session(checker);
         }
-        if self.manners.takes_over && self.rng.chance(30) {
+        if self.misbehaviours.takes_over && self.rng.chance(30) {
             self.take_over(checker);
         }
-        self.lied = self.session != 0 && self.manners.lies && self.rng.chance(30);
+        self.lied = self.session != 0 && self.misbehaviours.lies && self.rng.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
         let timeout_ms = if self.is_patient { 60_000 } else { *self.rng.pick(&[4000, 4000, 2500, 100, 60_000]) };
@@ -298,7 +298,7 @@ impl SimClient {
         }
         (self.session, self.password, self.last_zxid, self.reply_zxid) = (0, [0; 16], Zxid::ZERO, Zxid::ZERO);
         self.borrowed = false;
-        self.beliefs = ClientWatches::default();
+        self.expected_watches = ClientWatches::default();
         self.credentials.clear();
     }
 
@@ -321,7 +321,7 @@ impl SimClient {
         self.stash.clear();
         let away_ms = if self.eager {
             10
-        } else if self.manners.stays_away && self.rng.chance(20) {
+        } else if self.misbehaviours.stays_away && self.rng.chance(20) {
             self.timeout_ms * 2
         } else {
             self.timeout_ms / 10
@@ -334,10 +334,10 @@ impl SimClient {
         if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
             return;
         }
-        if self.manners.falls_silent && rng.chance(1) {
+        if self.misbehaviours.falls_silent && rng.chance(1) {
             self.silent_until_ms = now_ms + self.timeout_ms * 2;
         }
-        if self.manners.stops_reading && rng.chance(2) {
+        if self.misbehaviours.stops_reading && rng.chance(2) {
             self.deaf_until_ms = now_ms + rng.below(self.timeout_ms as usize) as u64;
         }
         if let Some(recipe) = &mut self.recipe {
@@ -446,7 +446,7 @@ impl SimClient {
         let start = self.outgoing.len();
         ask.encode_frame(xid, &mut self.outgoing);
         let len = self.outgoing.len() - start;
-        if self.manners.halves_frames && self.rng.chance(5) {
+        if self.misbehaviours.halves_frames && self.rng.chance(5) {
             self.stash = self.outgoing.split_off(start + self.rng.below(len));
         }
         self.closing = matches!(ask, SimRequest::CloseSession);
@@ -508,11 +508,11 @@ impl SimClient {
         let list = |set: &BTreeSet<String>| set.iter().cloned().collect();
         let lists = WatchLists {
             relative_zxid: self.reply_zxid,
-            data: list(&self.beliefs.data),
-            exist: list(&self.beliefs.exist),
-            child: list(&self.beliefs.child),
-            persistent: list(&self.beliefs.persistent),
-            recursive: list(&self.beliefs.recursive),
+            data: list(&self.expected_watches.data),
+            exist: list(&self.expected_watches.exist),
+            child: list(&self.expected_watches.child),
+            persistent: list(&self.expected_watches.persistent),
+            recursive: list(&self.expected_watches.recursive),
         };
         if lists != (WatchLists { relative_zxid: self.reply_zxid, ..WatchLists::default() }) {
             self.ask(SimRequest::SetWatches(lists), None, checker, now_ms);
@@ -525,7 +525,7 @@ impl SimClient {
             CheckedFrame::Event { kind, path, zxid } => {
                 self.tally.events += 1;
                 self.last_zxid = self.last_zxid.max(zxid.unwrap_or_default());
-                self.beliefs.on_watch_event(kind, &path);
+                self.expected_watches.on_watch_event(kind, &path);
             }
             CheckedFrame::Reply { ask, zxid, err, record } => {
                 self.waiting -= 1;
@@ -541,7 +541,7 @@ impl SimClient {
     }
 
     fn learn(&mut self, ask: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
-        self.beliefs.learn(ask, err);
+        self.expected_watches.learn(ask, err);
         if let Some(recipe) = &mut self.recipe {
             checker.follow_recipe(recipe, (self.session, ask, err, record), &mut self.rng);
         }

@@ -4,6 +4,7 @@
 pub mod ask;
 pub mod checker;
 pub mod client;
+mod compat;
 mod consumer;
 pub mod damage;
 pub mod invariants;

@@ -121,7 +121,7 @@ impl SimPeerLinks {
     }
 
     /// Whether any event is pending.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.news.is_empty()
     }
 }

@@ -349,7 +349,7 @@ impl SimProcess {
     }
 
     /// Whether shard `k` has pending input.
-    pub fn has_news(&self, k: usize) -> bool {
+    pub fn has_pending(&self, k: usize) -> bool {
         let shard = &self.shards[k];
         shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || self.has_reads(k)
     }

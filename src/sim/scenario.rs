@@ -117,7 +117,7 @@ fn another(plan: &SimPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
 }
 
 impl SimPlan {
-    fn strikes(&mut self, at_ms: u64, fault: SimFault) {
+    fn schedule_fault(&mut self, at_ms: u64, fault: SimFault) {
         self.faults.push((at_ms, fault));
     }
 }
@@ -127,11 +127,11 @@ fn ping_pong(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.voters = 3;
     plan.election_timeout_ms = *rng.pick(&[60, 60, 120]);
     plan.duration_ms = 3000 + rng.below(3000) as u64;
-    plan.strikes(300 + rng.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
+    plan.schedule_fault(300 + rng.below(300) as u64, SimFault::Usurp { for_ms: plan.duration_ms });
     let mut at_ms = 300;
     while at_ms < plan.duration_ms {
         let (server, for_ms) = (voter(plan, rng), 100 + rng.below(600) as u64);
-        plan.strikes(at_ms, SimFault::SlowDisk { server, factor: *rng.pick(&[5, 20, 60]), for_ms });
+        plan.schedule_fault(at_ms, SimFault::SlowDisk { server, factor: *rng.pick(&[5, 20, 60]), for_ms });
         at_ms += rng.below(400) as u64 + 50;
     }
 }
@@ -150,10 +150,10 @@ fn replaced_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let wiped_ms = lags_ms + 330 + rng.below(300) as u64;
     // By then the server with the new disk has joined, but is still catching up.
     let gone_ms = wiped_ms + 100 + rng.below(300) as u64;
-    plan.strikes(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
-    plan.strikes(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
-    plan.strikes(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *rng.pick(&[10, 30, 80]), for_ms: 2500 });
-    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
+    plan.schedule_fault(lags_ms, SimFault::Isolate { server: lags, for_ms: gone_ms - lags_ms - 3 });
+    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: replaced, down_ms: 1 });
+    plan.schedule_fault(wiped_ms + 2, SimFault::SlowDisk { server: replaced, factor: *rng.pick(&[10, 30, 80]), for_ms: 2500 });
+    plan.schedule_fault(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
     plan.duration_ms = gone_ms + 2500;
 }
 
@@ -168,14 +168,14 @@ fn retired_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     let lags = another(plan, rng, &[knows]);
     let retired = another(plan, rng, &[knows, lags]);
     let wiped_ms = 500 + rng.below(300) as u64;
-    plan.strikes(wiped_ms, SimFault::Copy { server: retired });
-    plan.strikes(wiped_ms, SimFault::Wipe { server: retired, down_ms: 1 });
+    plan.schedule_fault(wiped_ms, SimFault::Copy { server: retired });
+    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: retired, down_ms: 1 });
     let lags_ms = wiped_ms + 30 + rng.below(400) as u64;
     let back_ms = lags_ms + 100 + rng.below(300) as u64;
-    plan.strikes(back_ms, SimFault::PutBack { server: retired, down_ms: 1 });
+    plan.schedule_fault(back_ms, SimFault::PutBack { server: retired, down_ms: 1 });
     if rng.chance(80) {
-        plan.strikes(lags_ms, SimFault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
-        plan.strikes(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + rng.below(500) as u64 });
+        plan.schedule_fault(lags_ms, SimFault::PowerCut { server: lags, down_ms: back_ms - lags_ms });
+        plan.schedule_fault(back_ms, SimFault::Isolate { server: knows, for_ms: 800 + rng.below(500) as u64 });
     }
     plan.duration_ms = back_ms + 2000;
 }
@@ -188,10 +188,10 @@ fn stale_config(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let stale = voter(plan, rng);
     let wiped_ms = 600 + rng.below(300) as u64;
-    plan.strikes(wiped_ms, SimFault::StaleConfig { server: stale });
-    plan.strikes(wiped_ms, SimFault::Wipe { server: stale, down_ms: *rng.pick(&[1, 200]) });
+    plan.schedule_fault(wiped_ms, SimFault::StaleConfig { server: stale });
+    plan.schedule_fault(wiped_ms, SimFault::Wipe { server: stale, down_ms: *rng.pick(&[1, 200]) });
     if rng.chance(50) {
-        plan.strikes(wiped_ms, SimFault::PowerCut { server: another(plan, rng, &[stale]), down_ms: 1200 });
+        plan.schedule_fault(wiped_ms, SimFault::PowerCut { server: another(plan, rng, &[stale]), down_ms: 1200 });
     }
     plan.duration_ms = wiped_ms + 2000;
 }
@@ -206,7 +206,7 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
     for turn in 0..2 * u64::from(plan.voters) {
         let server = 1 + (turn % u64::from(plan.voters)) as u16;
         let down_ms = *rng.pick(&[1, 20, 200]);
-        plan.strikes(500 + turn * every_ms, SimFault::Replace { server, down_ms });
+        plan.schedule_fault(500 + turn * every_ms, SimFault::Replace { server, down_ms });
     }
     let mut at_ms = 600;
     while at_ms < plan.duration_ms && rng.chance(95) {
@@ -217,7 +217,7 @@ fn disk_by_disk(plan: &mut SimPlan, rng: &mut SimRng) {
             2 => SimFault::Isolate { server, for_ms: down_ms },
             _ => SimFault::SlowDisk { server, factor: 50, for_ms: 3 * down_ms },
         };
-        plan.strikes(at_ms, fault);
+        plan.schedule_fault(at_ms, fault);
         at_ms += 50 + rng.below(900) as u64;
     }
 }
@@ -230,9 +230,9 @@ fn rot_everywhere(plan: &mut SimPlan, rng: &mut SimRng) {
     let files = rng.chance(30);
     for turn in 0..24 {
         let (server, pick) = (1 + (turn % 3) as u16, rng.roll() as u32);
-        plan.strikes(1000 + turn * 10, if files { SimFault::LoseLog { server, pick } } else { SimFault::Rot { server, pick } });
+        plan.schedule_fault(1000 + turn * 10, if files { SimFault::LoseLog { server, pick } } else { SimFault::Rot { server, pick } });
     }
-    plan.strikes(1400, SimFault::Blackout { down_ms: 50 });
+    plan.schedule_fault(1400, SimFault::Blackout { down_ms: 50 });
 }
 
 /// A deposed leader keeps leading for a while because messages are delayed. Clients on both sides use the same registers.
@@ -246,11 +246,11 @@ fn deposed_leader(plan: &mut SimPlan, rng: &mut SimRng) {
         let late_ms = about(rng, timeout_ms, 45);
         let muted_ms = at_ms + rng.below(late_ms as usize / 2 + 1) as u64;
         let for_ms = about(rng, timeout_ms, 200);
-        plan.strikes(at_ms, SimFault::Deafen { server: 0, for_ms: late_ms });
-        plan.strikes(muted_ms, SimFault::Mute { server: 0, for_ms });
-        plan.strikes(at_ms + late_ms + 1 + rng.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
+        plan.schedule_fault(at_ms, SimFault::Deafen { server: 0, for_ms: late_ms });
+        plan.schedule_fault(muted_ms, SimFault::Mute { server: 0, for_ms });
+        plan.schedule_fault(at_ms + late_ms + 1 + rng.below(3) as u64, SimFault::Deafen { server: 0, for_ms });
         if rng.chance(30) {
-            plan.strikes(muted_ms, SimFault::Pause { server: 0, for_ms: about(rng, timeout_ms, 60) });
+            plan.schedule_fault(muted_ms, SimFault::Pause { server: 0, for_ms: about(rng, timeout_ms, 60) });
         }
         at_ms += for_ms + about(rng, timeout_ms, 80);
     }
@@ -263,24 +263,24 @@ fn left_behind(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.snapshot_txns = 15;
     plan.clients = plan.clients.max(3);
     if rng.chance(60) {
-        plan.strikes(300, SimFault::Interrupt { for_ms: plan.duration_ms });
+        plan.schedule_fault(300, SimFault::Interrupt { for_ms: plan.duration_ms });
     }
     let mut at_ms = 400 + rng.below(400) as u64;
     let mut rots = rng.chance(50);
     while at_ms < plan.duration_ms {
         let for_ms = 800 + rng.below(1000) as u64;
         let server = if rng.chance(70) { 0 } else { voter(plan, rng) };
-        plan.strikes(at_ms, SimFault::Isolate { server, for_ms });
+        plan.schedule_fault(at_ms, SimFault::Isolate { server, for_ms });
         at_ms += for_ms;
         if std::mem::take(&mut rots) {
             // The returning server is about to request this snapshot.
-            plan.strikes(at_ms - rng.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: rng.roll() as u32 });
+            plan.schedule_fault(at_ms - rng.below(20) as u64, SimFault::RotSnapshot { server: 0, pick: rng.roll() as u32 });
         }
         for _ in 0..rng.below(4) {
             at_ms += 30 + rng.below(150) as u64;
             let (server, down_ms) = (voter(plan, rng), 1 + rng.below(30) as u64);
             let dies = if rng.chance(50) { SimFault::Kill { server, down_ms } } else { SimFault::PowerCut { server, down_ms } };
-            plan.strikes(at_ms, dies);
+            plan.schedule_fault(at_ms, dies);
         }
         at_ms += 100 + rng.below(400) as u64;
     }
@@ -296,12 +296,12 @@ fn flapping(plan: &mut SimPlan, rng: &mut SimRng) {
         while at_ms < plan.duration_ms {
             let for_ms = about(rng, timeout_ms, *rng.clone().pick(&[60, 120, 200]));
             let (from, to) = if towards { (flaps, 0) } else { (0, flaps) };
-            plan.strikes(at_ms, SimFault::Cut { from, to, for_ms });
+            plan.schedule_fault(at_ms, SimFault::Cut { from, to, for_ms });
             at_ms += for_ms + *rng.pick(&[1, 2, 5, 12, 40]);
         }
     }
     if rng.chance(50) {
-        plan.strikes(800 + rng.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(rng, timeout_ms, 200) });
+        plan.schedule_fault(800 + rng.below(1500) as u64, SimFault::Isolate { server: 0, for_ms: about(rng, timeout_ms, 200) });
     }
 }
 
@@ -311,11 +311,11 @@ fn slow_leader(plan: &mut SimPlan, rng: &mut SimRng) {
     let mut at_ms = 500 + rng.below(300) as u64;
     while at_ms < plan.duration_ms {
         let for_ms = 100 + rng.below(1500) as u64;
-        plan.strikes(at_ms, SimFault::SlowDisk { server: 0, factor: *rng.pick(&[20, 100, 1000, 5000]), for_ms });
+        plan.schedule_fault(at_ms, SimFault::SlowDisk { server: 0, factor: *rng.pick(&[20, 100, 1000, 5000]), for_ms });
         at_ms += for_ms + 100 + rng.below(600) as u64;
         if rng.chance(40) {
             let (server, down_ms) = (*rng.pick(&[0, 1, 2]), 1 + rng.below(200) as u64);
-            plan.strikes(at_ms - rng.below(300) as u64, SimFault::PowerCut { server, down_ms });
+            plan.schedule_fault(at_ms - rng.below(300) as u64, SimFault::PowerCut { server, down_ms });
         }
     }
 }
@@ -330,7 +330,7 @@ fn slow_follower(plan: &mut SimPlan, rng: &mut SimRng) {
     plan.duration_ms = 5000 + rng.below(2000) as u64;
     plan.events_max = 100_000;
     let server = voter(plan, rng);
-    plan.strikes(600, SimFault::SlowDisk { server, factor: *rng.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
+    plan.schedule_fault(600, SimFault::SlowDisk { server, factor: *rng.pick(&[40, 60, 120]), for_ms: plan.duration_ms });
 }
 
 /// A voter's disk is rolled back while another voter lags, and the leader, which alone has the acknowledged writes, is unreachable. In half
@@ -343,13 +343,13 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
     let knows = if rng.chance(80) { 3 } else { voter(plan, rng) };
     let lags = another(plan, rng, &[knows]);
     let old = another(plan, rng, &[knows, lags]);
-    plan.strikes(700 + rng.below(300) as u64, SimFault::Copy { server: old });
+    plan.schedule_fault(700 + rng.below(300) as u64, SimFault::Copy { server: old });
     let slow_ms = 1300 + rng.below(300) as u64;
-    plan.strikes(slow_ms, SimFault::SlowDisk { server: lags, factor: *rng.pick(&[300, 1000]), for_ms: 500 });
+    plan.schedule_fault(slow_ms, SimFault::SlowDisk { server: lags, factor: *rng.pick(&[300, 1000]), for_ms: 500 });
     let gone_ms = slow_ms + 150 + rng.below(200) as u64;
     let back = if rng.chance(50) { SimFault::PutBack { server: old, down_ms: 1 } } else { SimFault::RollBack { server: old, down_ms: 1 } };
-    plan.strikes(gone_ms, back);
-    plan.strikes(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
+    plan.schedule_fault(gone_ms, back);
+    plan.schedule_fault(gone_ms, SimFault::Isolate { server: knows, for_ms: 1500 + rng.below(1000) as u64 });
     plan.duration_ms = gone_ms + 3000;
 }
 
@@ -370,14 +370,14 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng) {
     let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
         let server = waiting.swap_remove(rng.below(waiting.len()));
-        plan.strikes(at_ms, SimFault::EditList { server, list, down_ms: *rng.pick(&[1, 50, 300]) });
+        plan.schedule_fault(at_ms, SimFault::EditList { server, list, down_ms: *rng.pick(&[1, 50, 300]) });
         at_ms += *rng.pick(&[0, 30, 200, 500]);
     }
     plan.duration_ms = at_ms + 1000;
     for _ in 0..rng.below(6) {
         let (server, for_ms) = (rng.below(usize::from(plan.servers()) + 1) as u16, 1 + rng.below(300) as u64);
         let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }, SimFault::Usurp { for_ms }];
-        plan.strikes(600 + rng.below(at_ms as usize) as u64, *rng.pick(&faults));
+        plan.schedule_fault(600 + rng.below(at_ms as usize) as u64, *rng.pick(&faults));
     }
 }
 
@@ -388,10 +388,10 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
     let away = voter(plan, rng);
     let old = another(plan, rng, &[away]);
     let (away_ms, back_ms) = (600 + rng.below(200) as u64, 1200 + rng.below(300) as u64);
-    plan.strikes(away_ms, SimFault::PowerCut { server: away, down_ms: back_ms - away_ms });
-    plan.strikes(away_ms + 1, SimFault::Copy { server: old });
-    plan.strikes(back_ms, SimFault::PowerCut { server: 6 - away - old, down_ms: 1000 });
-    plan.strikes(back_ms, SimFault::PutBack { server: old, down_ms: 1 });
+    plan.schedule_fault(away_ms, SimFault::PowerCut { server: away, down_ms: back_ms - away_ms });
+    plan.schedule_fault(away_ms + 1, SimFault::Copy { server: old });
+    plan.schedule_fault(back_ms, SimFault::PowerCut { server: 6 - away - old, down_ms: 1000 });
+    plan.schedule_fault(back_ms, SimFault::PutBack { server: old, down_ms: 1 });
     plan.duration_ms = back_ms + 2000;
 }
 
@@ -399,8 +399,8 @@ fn unwitnessed_rollback(plan: &mut SimPlan, rng: &mut SimRng) {
 fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[3, 3, 5]));
     plan.election_timeout_ms = 300;
-    (1..=plan.voters).for_each(|server| plan.strikes(700 + rng.below(600) as u64, SimFault::Copy { server }));
-    plan.strikes(1300 + rng.below(400) as u64, SimFault::RestoreVolumes { down_ms: 1 });
+    (1..=plan.voters).for_each(|server| plan.schedule_fault(700 + rng.below(600) as u64, SimFault::Copy { server }));
+    plan.schedule_fault(1300 + rng.below(400) as u64, SimFault::RestoreVolumes { down_ms: 1 });
     plan.duration_ms = 3500;
 }
 
@@ -408,7 +408,7 @@ fn volume_snapshots(plan: &mut SimPlan, rng: &mut SimRng) {
 fn poisoned_request(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 5);
     (plan.election_timeout_ms, plan.duration_ms) = (300, 3500);
-    plan.strikes(800 + rng.below(500) as u64, SimFault::Poison);
+    plan.schedule_fault(800 + rng.below(500) as u64, SimFault::Poison);
 }
 
 /// A majority is lost for good, and the ensemble is recovered from one server, which has often missed writes and an election. Another
@@ -423,16 +423,16 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
     }
     let (survivor, away_ms, lost_ms) = (voter(plan, rng), 400 + rng.below(200) as u64, 1100 + rng.below(200) as u64);
     if rng.chance(60) {
-        plan.strikes(away_ms, SimFault::Isolate { server: survivor, for_ms: lost_ms - away_ms });
-        plan.strikes(away_ms + 100, SimFault::Kill { server: 0, down_ms: 1 });
+        plan.schedule_fault(away_ms, SimFault::Isolate { server: survivor, for_ms: lost_ms - away_ms });
+        plan.schedule_fault(away_ms + 100, SimFault::Kill { server: 0, down_ms: 1 });
     }
     let old_server = rng.chance(50).then(|| another(plan, rng, &[survivor]));
-    plan.strikes(lost_ms, SimFault::Recover { server: survivor, old_server, down_ms: 1 });
-    plan.strikes(lost_ms + 300 + rng.below(700) as u64, SimFault::QuarantineOldData);
+    plan.schedule_fault(lost_ms, SimFault::Recover { server: survivor, old_server, down_ms: 1 });
+    plan.schedule_fault(lost_ms + 300 + rng.below(700) as u64, SimFault::QuarantineOldData);
     for _ in 0..rng.below(5) {
         let (server, for_ms) = (rng.below(usize::from(plan.voters) + 1) as u16, 1 + rng.below(300) as u64);
         let faults = [SimFault::PowerCut { server, down_ms: for_ms }, SimFault::Isolate { server, for_ms }];
-        plan.strikes(lost_ms + 2 + rng.below(400) as u64, *rng.pick(&faults));
+        plan.schedule_fault(lost_ms + 2 + rng.below(400) as u64, *rng.pick(&faults));
     }
     plan.duration_ms = lost_ms + 1500;
 }
@@ -445,10 +445,10 @@ fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
     let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
     let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit { server, site, pick: rng.roll() as u32 };
     let variant = if plan.voters > 2 { rng.below(4) } else { 0 };
-    plan.strikes(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, rng));
+    plan.schedule_fault(at_ms, flip(server, if variant == 1 { FlipSite::Transaction } else { site }, rng));
     match variant {
-        2 => plan.strikes(at_ms, flip(another(plan, rng, &[server]), FlipSite::Data, rng)),
-        3 => plan.strikes(at_ms - 200, SimFault::PowerCut { server: another(plan, rng, &[server]), down_ms: 800 }),
+        2 => plan.schedule_fault(at_ms, flip(another(plan, rng, &[server]), FlipSite::Data, rng)),
+        3 => plan.schedule_fault(at_ms - 200, SimFault::PowerCut { server: another(plan, rng, &[server]), down_ms: 800 }),
         _ => {}
     }
 }

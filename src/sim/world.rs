@@ -384,7 +384,7 @@ impl World {
         process.carry_out();
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
-        let leads = match process.pipeline.node().standing() {
+        let leads = match process.pipeline.node().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
@@ -410,7 +410,7 @@ impl World {
             }
             let now_ms = world.clock_ms(server);
             let news = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
-            let astray = process.shards[shard].replica.figures().answers_astray;
+            let astray = process.shards[shard].replica.stats().answers_astray;
             assert_eq!(astray, 0, "E2: shard {shard} of server {server} receives unexpected responses");
             world.wake_shard(process, server, shard, 50_000);
             if news {
@@ -428,12 +428,12 @@ impl World {
             let now = world.clock(server);
             process.pipeline_turn(now, |state| world.agree(server, state));
             world.check_waits(server, process.pipeline.node());
-            let waits = process.pipeline.next_shard_message().is_some() || process.links.has_news();
+            let waits = process.pipeline.next_shard_message().is_some() || process.links.has_pending();
             let most_ms = if waits { 1 } else { 50 };
             let next_ms = process.pipeline.deadline_ms(now, most_ms).clamp(now.ms + 1, now.ms + most_ms);
             world.wake_pipeline(process, server, (next_ms - now.ms) * 1000);
             for shard in 0..process.shards.len() {
-                if process.has_news(shard) {
+                if process.has_pending(shard) {
                     let delay_us = 3 + world.rng.below(40) as u64;
                     world.wake_shard(process, server, shard, delay_us);
                 }

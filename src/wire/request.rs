@@ -263,7 +263,7 @@ impl<'a> Request<'a> {
     /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper clients send it; ZooKeeper rejects it.
     pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
         match op {
-            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_read_of_keeper)?)),
+            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_keeper_read)?)),
             _ => Request::decode(op, body),
         }
     }
@@ -428,7 +428,7 @@ fn is_read(op: i32) -> bool {
     matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS) || extension::opcode::in_multi_read(op)
 }
 
-fn is_read_of_keeper(op: i32) -> bool {
+fn is_keeper_read(op: i32) -> bool {
     op == opcode::GET_CHILDREN2 || is_read(op)
 }
 
@@ -708,7 +708,7 @@ impl<'a> MultiOps<'a> {
 
     /// Validates encoded operations, such as the output of [`MultiOps::encode_ops`].
     pub fn from_encoded(raw: &'a [u8]) -> Result<MultiOps<'a>, Malformed> {
-        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_read_of_keeper(op))
+        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_keeper_read(op))
     }
 }
 

@@ -167,7 +167,7 @@ impl CannedLoop {
             }
             self.dirty.push(token.slot as usize);
         }
-        self.ring.give_back(data);
+        self.ring.recycle(data);
         if !more {
             self.receive(token);
         }

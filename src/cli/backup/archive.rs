@@ -14,7 +14,7 @@ use super::moment::{PointInTime, utc};
 use super::replay::{BackupReplay, BatchReader, ChangesFile};
 use super::{damaged, file_error};
 use crate::error::CliError;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ impl BackupArchive {
         }
         // Not an error, because a copy of a running backup usually looks like this.
         if let Some(latest) = self.coverage.as_ref().and_then(Coverage::latest).filter(|latest| latest.zxid > end) {
-            tell_line!("{}: the files end at zxid {end}, but the backup had reached zxid {}", self.path.display(), latest.zxid);
+            stderr_line!("{}: the files end at zxid {end}, but the backup had reached zxid {}", self.path.display(), latest.zxid);
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use crate::output::CommandOutput;
 use crate::private_files;
 use clap::Args;
 use falconer_runtime::admin::status::ServerStatus;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use serde_json::json;
 use std::fs::{self, File, TryLockError};
@@ -69,12 +69,12 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
     while !stop.load(Ordering::Relaxed) {
         match backup.step(options) {
             Ok(()) if std::mem::take(&mut is_failing) => {
-                tell_line!("reconnected; the backup is complete up to zxid {}", backup.changes.end.zxid)
+                stderr_line!("reconnected; the backup is complete up to zxid {}", backup.changes.end.zxid)
             }
             Ok(()) => {}
             Err(CliError::NoServer(why)) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tell_line!("no server can continue the backup: {why}; retrying");
+                    stderr_line!("no server can continue the backup: {why}; retrying");
                 }
             }
             Err(error) => return Err(error),
@@ -157,7 +157,7 @@ impl ContinuousBackup<'_> {
 
     fn continue_after_gap(&mut self) -> Result<(), CliError> {
         let (position, first) = self.save_base()?;
-        tell_line!(
+        stderr_line!(
             "the servers have purged their log after zxid {}: continuing from a new snapshot at zxid {}; points in the gap cannot be restored",
             self.changes.end.zxid,
             position.zxid
@@ -279,7 +279,7 @@ fn truncate_partial_write(path: &Path) -> Result<Option<LogPosition>, CliError> 
             Ok(Some(batch)) => end = Some(batch.position()),
             Ok(None) => break,
             Err(CliError::Damaged(why)) => {
-                tell_line!("{why}; downloading the rest again");
+                stderr_line!("{why}; downloading the rest again");
                 break;
             }
             Err(error) => return Err(error),

@@ -16,7 +16,7 @@ use crate::typed_flags::TypedFlags;
 use crate::{path, private_files};
 use clap::Args;
 use falconer_core::tree::{NodeRef, TreeState, TreeView};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -89,7 +89,7 @@ impl HistorySourceArgs {
         let http = self.server.open(&self.typed, DEFAULT_TIMEOUT)?;
         let root = if http.chroot().is_empty() { path.to_owned() } else { path::join(http.chroot(), path) };
         if root != path {
-            tell_line!("showing {root}, because --server has the chroot {}", http.chroot());
+            stderr_line!("showing {root}, because --server has the chroot {}", http.chroot());
         }
         let (archive, _downloads) = match http.on_any_server(download_log) {
             // The server purged its log between the two requests.
@@ -141,7 +141,7 @@ impl HistoryCommand {
                 archive.check_end(&replay, self.until)?;
                 break;
             };
-            tell_line!("the backup {}", archive.gap_text(&replay, next));
+            stderr_line!("the backup {}", archive.gap_text(&replay, next));
             (replay, is_complete) = (archive.start(next)?, false);
         }
         if is_complete { Ok(()) } else { Err(CliError::Gone("the history is incomplete: changes may be missing from the output".into())) }
@@ -155,7 +155,7 @@ impl HistoryCommand {
                 return archive.state_at(Some(until)).map(|state| (state, true));
             }
             if first.path.is_some() {
-                tell_line!("the available history starts after zxid {}", first.position.zxid);
+                stderr_line!("the available history starts after zxid {}", first.position.zxid);
             }
             return Ok((archive.start(first)?, true));
         };
@@ -165,7 +165,7 @@ impl HistoryCommand {
                 let Some(next) = archive.bases.iter().find(|base| matches!(archive.starts_by(base, since), Ok(false))) else {
                     return Err(missing);
                 };
-                tell_line!("{missing}");
+                stderr_line!("{missing}");
                 Ok((archive.start(next)?, false))
             }
             Err(error) => Err(error),

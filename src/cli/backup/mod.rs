@@ -40,7 +40,7 @@ pub use verify::Verify;
 use crate::Exit;
 use crate::error::CliError;
 use clap::Subcommand;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::path::Path;
 
 /// The backup commands.
@@ -69,7 +69,7 @@ pub fn run(command: &BackupCommand) -> Exit {
         Err(error) if error.is_closed_pipe() => Exit::Clean,
         Err(CliError::Nothing) => Exit::Failed,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
     }

@@ -4,7 +4,7 @@ use super::http_client::{AdminServer, HttpClient};
 use crate::error::CliError;
 use falconer_core::log::snapshot::stream;
 use falconer_runtime::admin::status::ServerStatus;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::batch::LogPosition;
 use std::io::{BufRead, BufReader};
 use std::time::Duration;
@@ -77,7 +77,7 @@ impl<'h> BackupSource<'h> {
         }
         let (value, url) = result?;
         if let Some(previous) = self.url.replace(url.clone()).filter(|previous| *previous != url) {
-            tell_line!("switched from {previous} to {url}");
+            stderr_line!("switched from {previous} to {url}");
         }
         Ok(value)
     }

@@ -16,7 +16,7 @@ use crate::walk::SYSTEM;
 use clap::Args;
 use falconer_core::tree::owner::NodeOwner;
 use falconer_core::tree::{AclId, NodeRef, TreeView};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use serde::Serialize;
@@ -170,12 +170,14 @@ fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut live: LiveSubtree) -> Res
     }
     for (path, entry) in live.nodes {
         match live.pinned.get(&path) {
-            Some(ephemeral) => tell_line!("keeping {path}, which is not in the backup, because of the ephemeral node {ephemeral}"),
+            Some(ephemeral) => stderr_line!("keeping {path}, which is not in the backup, because of the ephemeral node {ephemeral}"),
             None => plan.delete.push(entry),
         }
     }
     if unknown_types > 0 {
-        tell_line!("the server does not report node types: {unknown_types} existing nodes are assumed to still be containers or TTL nodes");
+        stderr_line!(
+            "the server does not report node types: {unknown_types} existing nodes are assumed to still be containers or TTL nodes"
+        );
     }
     plan.delete.sort_by(|a, b| b.path.cmp(&a.path));
     Ok((plan, counter_gaps))

@@ -14,7 +14,7 @@ use crate::private_files::{self, Unfinished};
 use crate::progress::ByteProgress;
 use crate::typed_flags::TypedFlags;
 use clap::Args;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -49,7 +49,7 @@ impl Backup {
         let http = self.server.open(&self.typed, if self.follow.is_some() { STATUS_TIMEOUT } else { DEFAULT_TIMEOUT })?;
         let mut out = CommandOutput::new(self.format.json, false);
         if !http.chroot().is_empty() {
-            tell_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
+            stderr_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
         }
         match &self.follow {
             Some(dir) => follow::run(dir, &http, &self.follow_options, out),

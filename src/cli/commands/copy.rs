@@ -9,7 +9,7 @@ use crate::subtree_archive::{ArchiveWriter, read_archive};
 use crate::transfer::sequence::CounterOptions;
 use crate::transfer::{NodeParts, Subtree, SubtreeEntry, dump, reports_types, warn_about_types, write_subtree};
 use clap::Args;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::io::{Read, Write};
 
 /// Copy a node or subtree, also between servers.
@@ -92,7 +92,7 @@ fn read_source(subtree: &mut Subtree, from: &mut ClientConnection, root: &str, r
         return Err(CliError::Failed(format!("cannot copy ephemeral node {root}")));
     }
     if !subtree.ephemerals.is_empty() {
-        tell_line!("skipped {} ephemeral nodes", subtree.ephemerals.len());
+        stderr_line!("skipped {} ephemeral nodes", subtree.ephemerals.len());
     }
     if !types {
         warn_about_types();

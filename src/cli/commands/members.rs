@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use falconer_core::tree::path::CONFIG;
 use falconer_runtime::admin::findings::{SurveyedServer, health};
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::members::{Member, Members as List, decode_optional_id};
@@ -98,7 +98,7 @@ impl RunCommand for MembersCommand {
         let next = self.next(&now)?;
         change(&now, &next, Duration::from_secs(self.wait), to)?;
         for left in now.servers().iter().filter(|server| next.get(server.id).is_none()) {
-            falconer_runtime::logging::tell_line!("server {} was removed. It keeps serving its clients until you stop it", left.id);
+            falconer_runtime::logging::stderr_line!("server {} was removed. It keeps serving its clients until you stop it", left.id);
         }
         show(&read(to)?, to, out)
     }
@@ -176,7 +176,7 @@ pub fn change(now: &List, next: &List, wait: Duration, to: &mut ClientConnection
     if outcome.is_err()
         && let Err(error) = reconfig(&staged, now, to)
     {
-        tell_line!("cannot undo the addition of the new servers as observers ({error}); check `falconer members`");
+        stderr_line!("cannot undo the addition of the new servers as observers ({error}); check `falconer members`");
     }
     outcome
 }
@@ -315,7 +315,7 @@ fn wait_for(new: &[u16], to: &ClientConnection, deadline: Instant) -> Result<(),
                 return Err(CliError::Failed(format!("nothing was changed: {what}. {advice}")));
             }
             if reported.is_none_or(|reported| reported.elapsed() >= PROGRESS_INTERVAL) {
-                tell_line!("{what}");
+                stderr_line!("{what}");
                 reported = Some(Instant::now());
             }
             thread::sleep(POLL_INTERVAL);

@@ -6,7 +6,7 @@ use crate::backup::{AdminPort, HttpClient};
 use crate::error::CliError;
 use crate::table::aligned;
 use clap::{Args, ValueEnum};
-use falconer_runtime::logging::{Escaped, tell_line};
+use falconer_runtime::logging::{Escaped, stderr_line};
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 
@@ -96,7 +96,7 @@ impl RunCommand for SessionsCommand {
             print(&sessions, out)?;
         }
         if unlisted > 0 && (sessions.is_empty() || self.id.is_none()) {
-            tell_line!("{unlisted} less busy sessions are not listed");
+            stderr_line!("{unlisted} less busy sessions are not listed");
         }
         let silent: Vec<String> =
             listing.silent.iter().map(|silent| format!("server {}: {}", silent.server, Escaped(&silent.error))).collect();

@@ -44,7 +44,7 @@ pub enum MirrorConflict {
     /// Another client has written the node.
     Foreign(String),
     /// The node is ephemeral, or has a descendant that must be kept.
-    Obstructed(String),
+    Blocked(String),
 }
 
 /// Tracks which target nodes are copies and which were written by other clients.
@@ -115,7 +115,7 @@ impl MirrorLedger {
         match (source, target) {
             (None, None) => drop(self.nodes.remove(path)),
             (None, Some((entry, _))) if !is_not_ephemeral(entry.owner) => drop(self.nodes.remove(path)),
-            (Some(_), Some((entry, _))) if !is_not_ephemeral(entry.owner) => return Err(MirrorConflict::Obstructed(path.into())),
+            (Some(_), Some((entry, _))) if !is_not_ephemeral(entry.owner) => return Err(MirrorConflict::Blocked(path.into())),
             (None, Some((entry, stat))) => {
                 self.check(path, &stat)?;
                 changes.delete.push(entry);
@@ -218,7 +218,7 @@ impl ListingDiff {
         match (source, target) {
             (None, None) => {}
             (source, Some(stat)) if !is_not_ephemeral(owner(&stat)) && (source.is_some() || is_replaced) => {
-                return Err(MirrorConflict::Obstructed(path));
+                return Err(MirrorConflict::Blocked(path));
             }
             (None, Some(stat)) if !is_not_ephemeral(owner(&stat)) => self.keep(&path),
             // Created in a later pass, after the ancestor of the wrong type has been deleted.
@@ -236,7 +236,7 @@ impl ListingDiff {
                 ledger.check(&path, &target)?;
                 if source.is_some() && !is_replaced {
                     if self.kept.contains(&path) {
-                        return Err(MirrorConflict::Obstructed(path));
+                        return Err(MirrorConflict::Blocked(path));
                     }
                     self.replaced = Some(path.clone());
                 }
@@ -382,7 +382,7 @@ mod tests {
             for _ in 0..2 {
                 match compare(&source, &mut target, &mut ledger) {
                     Ok(()) => {}
-                    Err(MirrorConflict::Obstructed(path)) => {
+                    Err(MirrorConflict::Blocked(path)) => {
                         prop_assert!(there.nodes.iter().any(|(other, (_, stat))| !is_not_ephemeral(NodeOwner::of(stat.ephemeral_owner)) && below(&path, other).is_some()));
                         return Ok(());
                     }

@@ -19,7 +19,7 @@ use crate::path::{self, ServerPath};
 use crate::transfer::sequence::CounterOptions;
 use clap::Args;
 use falconer_runtime::config::{Password, SaslLogin};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use std::path::PathBuf;
 use task::MirrorTask;
 
@@ -105,7 +105,7 @@ impl Mirror {
 
     fn work(&self) -> Result<(), CliError> {
         if self.compare_every.is_some() && (self.once || self.dry_run) {
-            tell_line!("--compare-every has no effect with --once or --dry-run");
+            stderr_line!("--compare-every has no effect with --once or --dry-run");
         }
         let mut task = MirrorTask::open(self)?;
         let done = if self.dry_run { task.show() } else { task.run() };
@@ -120,7 +120,7 @@ pub fn run(mirror: &Mirror) -> Exit {
         Ok(()) => Exit::Clean,
         Err(error) if error.is_closed_pipe() => Exit::Clean,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
     }

@@ -508,7 +508,7 @@ impl<'a> MirrorTask<'a> {
     fn on_conflict(&mut self, conflict: MirrorConflict) -> CliError {
         let place = |path: &str| join(&self.target.name, path);
         match conflict {
-            MirrorConflict::Obstructed(path) => CliError::Failed(format!(
+            MirrorConflict::Blocked(path) => CliError::Failed(format!(
                 "cannot replace {}: it is ephemeral, or it has a different node type and a descendant that must be kept",
                 place(&path)
             )),

@@ -9,7 +9,7 @@ use crate::connection::{ConsumerError, FeedConsumer};
 use crate::error::CliError;
 use crate::output::{CommandOutput, NodeDataJson, NodeJson};
 use falconer_client::{FeedEvent, NodeUpdate};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::feed::{FeedChangeKind, FeedPosition, FeedStart};
 use serde::Serialize;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
@@ -60,8 +60,8 @@ impl<'a> FeedHandler<'a> {
                 continue;
             };
             match (&event, std::mem::replace(&mut is_connected, event.position().is_some())) {
-                (FeedEvent::Disconnected { reason }, _) => tell_line!("disconnected, retrying: {reason}"),
-                (_, false) => tell_line!("reconnected"),
+                (FeedEvent::Disconnected { reason }, _) => stderr_line!("disconnected, retrying: {reason}"),
+                (_, false) => stderr_line!("reconnected"),
                 (_, true) => {}
             }
             let Some(position) = event.position() else { continue };

@@ -22,7 +22,7 @@ pub use watch::WatchArgs;
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
 use crate::error::CliError;
 use clap::Args;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use std::process::ExitCode;
 
@@ -52,7 +52,7 @@ pub fn run(command: &impl HoldCommand) -> ExitCode {
         Err(CliError::Signal(number)) => ExitCode::from(128 + number as u8),
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit().into()
         }
     }

@@ -3,7 +3,7 @@
 //! This process becomes a subreaper: it adopts the descendants whose parent exits, so none can leave the tree, not even with `setsid`. It
 //! reaps all its children, so it must not wait for another child meanwhile.
 
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, kill_process_group, set_child_subreaper, wait};
 use std::process::{ChildStdin, Command};
 use std::time::{Duration, Instant};
@@ -66,7 +66,7 @@ impl ProcessTree {
         }
         self.exit_code();
         for process in descendants(&self.unrelated) {
-            tell_line!("cannot stop process {}: it belongs to another user", process.as_raw_pid());
+            stderr_line!("cannot stop process {}: it belongs to another user", process.as_raw_pid());
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::process_tree::{ProcessTree, was_killed};
 use falconer_runtime::die_with_parent;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use rustix::process::{Signal, set_parent_process_death_signal, setpgid};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -51,7 +51,7 @@ fn direct_command(program: &[OsString], own_group: bool) -> Command {
 
 /// Reports a failure to start `program`, and returns the exit code that a shell would use.
 pub fn not_started(program: &OsStr, error: &io::Error) -> u8 {
-    tell_line!("cannot start {}: {error}", program.display());
+    stderr_line!("cannot start {}: {error}", program.display());
     if error.kind() == ErrorKind::NotFound { 127 } else { 126 }
 }
 

@@ -16,7 +16,7 @@ use builtins::ShellBuiltin;
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use completion::ShellCompleter;
-use falconer_runtime::logging::{Escaped, escape_message, tell_line};
+use falconer_runtime::logging::{Escaped, escape_message, stderr_line};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor, ExternalPrinter};
@@ -83,7 +83,7 @@ pub fn run(shell: &Shell) -> Exit {
     let access = match shell.to.access() {
         Ok(access) => access,
         Err(error) => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             return error.exit();
         }
     };
@@ -102,7 +102,7 @@ pub fn run(shell: &Shell) -> Exit {
     }
     match done {
         Err(error) if !error.is_closed_pipe() => {
-            tell_line!("{error}");
+            stderr_line!("{error}");
             error.exit()
         }
         _ => Exit::Clean,
@@ -116,7 +116,7 @@ impl ShellState {
                 Ok(ShellFlow::Continue) => {}
                 Ok(ShellFlow::Quit) => break,
                 Err(error) => {
-                    tell_line!("line {}:", number + 1);
+                    stderr_line!("line {}:", number + 1);
                     return Err(error);
                 }
             }

@@ -24,7 +24,7 @@ use crate::output::print;
 use clap::{Args, Subcommand};
 use falconer_core::zookeeper::{ServingEnsemble, TakeoverMarker};
 use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, LoadedConfig};
-use falconer_runtime::logging::{Escaped, tell_line};
+use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_wire::members::Member;
 use new::{NewEnsembleArgs, is_served, status_command};
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ pub fn run(takeover: &Takeover) -> Exit {
         TakeoverCommand::Abort(new) => new.abort(),
     };
     done.unwrap_or_else(|(exit, text)| {
-        tell_line!("{text}");
+        stderr_line!("{text}");
         exit
     })
 }
@@ -127,7 +127,7 @@ impl NewEnsembleArgs {
 
     fn check(&self) -> Result<Exit, TakeoverFailure> {
         let plan = plan::plan(&self.load()?).map_err(|problems| failed(problems.join("\n")))?;
-        plan.findings.notes.iter().for_each(|note| tell_line!("note: {note}"));
+        plan.findings.notes.iter().for_each(|note| stderr_line!("note: {note}"));
         print(plan.to_string(), Exit::Clean);
         Ok(if plan.findings.warnings.is_empty() { Exit::Clean } else { Exit::Failed })
     }

@@ -30,7 +30,7 @@ impl SwitchReport {
         SwitchReport { begin: Instant::now(), lines, writes }
     }
 
-    pub fn say(&self, what: &str) {
+    pub fn progress(&self, what: &str) {
         let line = format!("{:7.3} s  {}\n", self.begin.elapsed().as_secs_f64(), Escaped(what));
         self.lines.send(line).expect("the writer thread outlives the sender");
     }

@@ -43,7 +43,7 @@ pub fn supports_scheme(config: &Config, scheme: &str) -> bool {
     match scheme {
         "world" | "ip" | "super" => true,
         "digest" => config.digest_auth.enabled,
-        "sasl" => config.sasl.has_somebody(),
+        "sasl" => config.sasl.has_users(),
         "x509" => config.client.takes_tls() && config.tls.policy.clients != ClientAuth::None,
         _ => false,
     }

@@ -112,7 +112,7 @@ impl ShadowArgs {
             }
         };
         if let Err(error) = served {
-            logging::say_why(error.to_string() + &format!(". Fix this and run `falconer serve {}`", self.config.display()));
+            logging::announce_fatal(error.to_string() + &format!(". Fix this and run `falconer serve {}`", self.config.display()));
             std::process::exit(error.exit_code().into());
         }
         Ok(Exit::Clean)

@@ -10,7 +10,7 @@ use super::{CONTROL_TIMEOUT, ControlRequest, TakeoverFailure, cannot_roll_back_m
 use crate::Exit;
 use clap::Args;
 use falconer_core::zookeeper::{CutoverStep, ServingEnsemble, TakeoverMarker, ZkLinkPhase};
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::members::Member;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -108,7 +108,7 @@ impl<'a> SwitchAttempt<'a> {
         if !joined.wait_until(|so_far| self.new.members.servers().iter().all(|server| so_far.success(server).is_some())) {
             return Err(joined.failures(self.new));
         }
-        self.report.say("writing the tree to the new servers' disks ...");
+        self.report.progress("writing the tree to the new servers' disks ...");
         let started = Instant::now();
         let mut written = self.new.send_step(ControlRequest::Checkpoint { attempt: self.id }, CHECKPOINT_TIMEOUT);
         if self.new.wait_for_majority(&mut written).is_none() {
@@ -136,7 +136,7 @@ impl<'a> SwitchAttempt<'a> {
             self.wait_for_stop_commands()?;
         }
         let (name, mut ports) = (server_name(server), PortWatcher::new(server));
-        self.report.say(&match self.args.stop {
+        self.report.progress(&match self.args.stop {
             Some(_) => format!("stopping {name} ..."),
             None => format!("NOW STOP {name} and anything that would restart it"),
         });
@@ -157,7 +157,7 @@ impl<'a> SwitchAttempt<'a> {
                 _ => thread::sleep(POLL_INTERVAL),
             }
         }
-        self.report.say(&format!("{name} has stopped"));
+        self.report.progress(&format!("{name} has stopped"));
         Ok(())
     }
 
@@ -173,16 +173,16 @@ impl<'a> SwitchAttempt<'a> {
 
     fn wait_for(&self, command: OperatorCommand) -> Result<(), String> {
         let (output, done) = command.wait();
-        output.lines().for_each(|line| self.report.say(line));
+        output.lines().for_each(|line| self.report.progress(line));
         done
     }
 
     /// Rolls back the attempt if possible, restarts the stopped servers and returns the error to report.
     fn roll_back(&mut self, why: &str, stopped: &[u16]) -> TakeoverFailure {
-        self.report.say(why);
+        self.report.progress(why);
         let outcome = self.new.end(self.id);
         if let Err(error) = self.wait_for_stop_commands() {
-            self.report.say(&error);
+            self.report.progress(&error);
         }
         if outcome != ServingEnsemble::Old {
             return failed(cannot_roll_back_message(outcome, &self.plan.addresses));
@@ -209,7 +209,7 @@ impl<'a> SwitchAttempt<'a> {
         let Some(command) = &self.args.start else { return false };
         let (done, name) = (self.wait_for(self.spawn(command, server)), server_name(server));
         self.report
-            .say(&done.as_ref().map_or_else(|error| format!("cannot restart {name}: {error}"), |()| format!("{name} was restarted")));
+            .progress(&done.as_ref().map_or_else(|error| format!("cannot restart {name}: {error}"), |()| format!("{name} was restarted")));
         done.is_ok()
     }
 
@@ -220,7 +220,7 @@ impl<'a> SwitchAttempt<'a> {
     // ---- New servers
 
     fn report_failures(&self, responses: &Responses<Option<u128>>) {
-        responses.failures(self.new).iter().for_each(|failure| self.report.say(failure));
+        responses.failures(self.new).iter().for_each(|failure| self.report.progress(failure));
     }
 
     /// Runs a step on a majority, without waiting for the other servers. Reports `success`, or returns the error `failure`.
@@ -228,7 +228,7 @@ impl<'a> SwitchAttempt<'a> {
         let mut responses = self.new.send_step(request, timeout);
         let agreed = self.new.wait_for_majority(&mut responses);
         self.report_failures(&responses);
-        agreed.inspect(|_| self.report.say(success)).ok_or_else(|| failure.into())
+        agreed.inspect(|_| self.report.progress(success)).ok_or_else(|| failure.into())
     }
 
     fn mark(&self, mark: TakeoverMarker, success: &str, failure: &str) -> Result<(), String> {
@@ -277,10 +277,10 @@ impl<'a> SwitchAttempt<'a> {
             )));
         }
         self.report
-            .say(&format!("done: the new servers are serving clients; writes were paused for {} ms", paused_at.elapsed().as_millis()));
+            .progress(&format!("done: the new servers are serving clients; writes were paused for {} ms", paused_at.elapsed().as_millis()));
         responses.wait_for_rest(MINORITY_GRACE);
         for server in servers.iter().filter(|server| responses.success(server).is_none()) {
-            tell_line!("new {} has not confirmed that it is serving: check {}", server_name(server), status_command(addresses));
+            stderr_line!("new {} has not confirmed that it is serving: check {}", server_name(server), status_command(addresses));
         }
         Ok(Exit::Clean)
     }

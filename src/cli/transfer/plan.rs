@@ -8,7 +8,7 @@ use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::progress::NodeProgress;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -201,7 +201,9 @@ impl ChangePlan {
     fn advance_counters(&self, to: &mut ClientConnection, progress: &mut NodeProgress) -> Result<Option<RejectedChange>, CliError> {
         let steps: u64 = self.advance.iter().map(|advance| u64::from(advance.steps)).sum();
         if steps >= SLOW_COUNTER_STEPS {
-            tell_line!("advancing sequence counters by {steps} steps; do not create sequential nodes in the copy until this has finished");
+            stderr_line!(
+                "advancing sequence counters by {steps} steps; do not create sequential nodes in the copy until this has finished"
+            );
         }
         let mut pending = VecDeque::from(self.advance.clone());
         while !pending.is_empty() {

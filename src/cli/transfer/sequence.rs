@@ -10,7 +10,7 @@ use crate::error::CliError;
 use crate::path::{ROOT, child};
 use clap::{Args, ValueEnum};
 use falconer_core::tree::owner::NodeOwner;
-use falconer_runtime::logging::tell_line;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::record::Stat;
@@ -129,7 +129,7 @@ impl CounterOptions {
             _ if *steps <= STEPS_MAX => Ok(true),
             Some(LargeCounters::Advance) => Ok(true),
             Some(LargeCounters::Skip) => {
-                tell_line!("the sequence counter of {path} stays {steps} behind");
+                stderr_line!("the sequence counter of {path} stays {steps} behind");
                 Ok(false)
             }
             None => Err(CliError::Usage(format!(

@@ -141,7 +141,7 @@ impl Pipeline {
 
     /// Returns whether this server is the leader.
     fn leads(&self) -> bool {
-        matches!(self.node.standing(), RoleStatus::Leading { .. })
+        matches!(self.node.role_status(), RoleStatus::Leading { .. })
     }
 
     /// Returns the source for a backup, or `None` while the tree is being replaced.

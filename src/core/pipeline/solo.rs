@@ -338,9 +338,9 @@ impl SoloServer {
         loop {
             self.prepare();
             let moved = self.commit() | self.act();
-            let asks_more = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
+            let has_submits = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
             let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(SoloSubmitQueue::is_empty);
-            if !moved && !asks_more && !takes_more && self.pipeline.node().serves() {
+            if !moved && !has_submits && !takes_more && self.pipeline.node().serves() {
                 return;
             }
         }

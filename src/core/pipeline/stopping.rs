@@ -52,7 +52,7 @@ impl Pipeline {
     }
 
     pub(super) fn advance_shutdown(&mut self, now: ClockReading) {
-        let follows = || matches!(self.node.standing(), RoleStatus::Following { serving: true, .. });
+        let follows = || matches!(self.node.role_status(), RoleStatus::Following { serving: true, .. });
         match self.stage {
             ShutdownStage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + LEADER_TRANSFER_MS => {
                 self.dismiss_clients(stopped_ms)

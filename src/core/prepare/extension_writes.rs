@@ -154,9 +154,9 @@ impl Preparer {
         // Returns whether the node may have remaining descendants to visit.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(path);
-            let goes_on = proposed.is_some() || self.overlay.goes_with_session(node.owner()) || visit(path, node);
+            let continues = proposed.is_some() || self.overlay.is_owner_closing(node.owner()) || visit(path, node);
             let left_out = if with_leaves { 0 } else { node.num_children() };
-            goes_on && node.descendants() > left_out && !matches!(proposed, Some(None))
+            continues && node.descendants() > left_out && !matches!(proposed, Some(None))
         };
         let mut parents = Vec::from_iter(context.state.find(top).filter(|node| look_at(top, *node)));
         while let Some(parent) = parents.pop() {

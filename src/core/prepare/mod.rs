@@ -234,7 +234,7 @@ impl Preparer {
             data_bytes: node.data_bytes(),
             acl: AclView::Interned(node.acl_id()),
         });
-        known.filter(|node| !self.overlay.goes_with_session(node.owner))
+        known.filter(|node| !self.overlay.is_owner_closing(node.owner))
     }
 
     /// Returns NOAUTH unless the client has one of the permissions on the node.

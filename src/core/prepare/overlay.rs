@@ -158,7 +158,7 @@ impl Overlay {
     }
 
     /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the proposed close of its `owner` session.
-    pub fn goes_with_session(&self, owner: i64) -> bool {
+    pub fn is_owner_closing(&self, owner: i64) -> bool {
         self.removals.take(owner)
     }
 

@@ -187,7 +187,7 @@ impl Sequencer {
     fn end_local_session(&mut self, session: i64, asker: Option<&Origin>) {
         self.local.remove(session);
         if self.clients.is_sent(session)
-            && let RoleStatus::Following { serving: true, .. } = self.zab.standing()
+            && let RoleStatus::Following { serving: true, .. } = self.zab.role_status()
         {
             let no_conn = ConnId(u64::MAX);
             let submit =

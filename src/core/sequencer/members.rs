@@ -48,7 +48,7 @@ impl MembersConfig {
 impl Sequencer {
     /// Returns the state that decides which peers this server links with.
     pub fn replication_view(&self, has_history: bool) -> ReplicationView<'_> {
-        let role = self.zab.standing();
+        let role = self.zab.role_status();
         ReplicationView {
             membership: self.zab.logged_members().or(self.lists.membership()),
             reported: self.lists.reported(),
@@ -191,7 +191,7 @@ impl Sequencer {
     /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
     /// they no longer need the removed servers, and it completes the client's request.
     pub(super) fn complete_reconfig(&mut self, applied: Zxid, wall_ms: i64) {
-        if self.zab.wants_renewal() || !matches!(self.zab.standing(), RoleStatus::Leading { .. }) {
+        if self.zab.wants_renewal() || !matches!(self.zab.role_status(), RoleStatus::Leading { .. }) {
             return;
         }
         if let Some(PendingReconfig { requester: context, .. }) =

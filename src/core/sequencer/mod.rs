@@ -78,7 +78,7 @@ pub enum SequencerEffect {
     Replication(zab::ZabEffect),
 }
 
-/// Replication statistics: see [`Sequencer::figures`].
+/// Replication statistics: see [`Sequencer::stats`].
 #[derive(Clone, Debug, Default)]
 pub struct SequencerStats {
     pub epoch: u32,
@@ -196,7 +196,7 @@ impl Sequencer {
 
     /// Returns whether requests can be processed, as the leader or by forwarding to one.
     pub fn serves(&self) -> bool {
-        match self.zab.standing() {
+        match self.zab.role_status() {
             RoleStatus::Leading { .. } => self.leadership.leader().is_some_and(Leader::accepts_requests),
             RoleStatus::Following { serving, .. } => serving,
             RoleStatus::Looking => false,
@@ -229,13 +229,13 @@ impl Sequencer {
         self.zab.is_quorum(has)
     }
 
-    pub fn standing(&self) -> RoleStatus {
-        self.zab.standing()
+    pub fn role_status(&self) -> RoleStatus {
+        self.zab.role_status()
     }
 
-    /// See [`Zab::obstacle`].
-    pub fn obstacle(&self) -> Option<String> {
-        let obstacle = self.zab.obstacle()?;
+    /// See [`Zab::no_leader_reason`].
+    pub fn no_leader_reason(&self) -> Option<String> {
+        let obstacle = self.zab.no_leader_reason()?;
         Some(match self.lists.pending().filter(|_| self.conflict().is_none()) {
             Some(_) => format!(
                 "{obstacle}. The edited server list needs a quorum of the current voters too. If they are gone for good, rebuild the \
@@ -292,7 +292,7 @@ impl Sequencer {
     }
 
     /// Returns replication statistics.
-    pub fn figures(&self) -> SequencerStats {
+    pub fn stats(&self) -> SequencerStats {
         SequencerStats {
             epoch: self.zab.epoch(),
             barriers_waiting: self.leadership.leader().map_or(0, |leader| leader.barriers.len()),
@@ -506,7 +506,7 @@ impl Sequencer {
     pub fn proposes(&self) -> bool {
         let Some(leader) = self.leadership.leader() else { return false };
         // The replication layer does not report a leader as leading while it renews its epoch.
-        let leads = matches!(self.zab.standing(), RoleStatus::Leading { .. }) || mutant!(ProposesWhileRenewing);
+        let leads = matches!(self.zab.role_status(), RoleStatus::Leading { .. }) || mutant!(ProposesWhileRenewing);
         leads
             && (leader.accepts_requests() || mutant!(ProposesBeforeApplied))
             && !self.zab.wants_renewal()

@@ -206,7 +206,7 @@ impl Sequencer {
     /// Orders or forwards parked requests for as long as that is possible.
     pub(super) fn unpark(&mut self, state: &TreeView, now_ms: u64, wall_ms: i64) {
         while !self.parked.is_empty() {
-            let forwards = matches!(self.zab.standing(), RoleStatus::Following { serving: true, .. });
+            let forwards = matches!(self.zab.role_status(), RoleStatus::Following { serving: true, .. });
             let orders = self.proposes() && self.has_proposal_capacity();
             if !self.has_forward_capacity() || !forwards && !orders {
                 return;
@@ -303,7 +303,7 @@ impl Sequencer {
         if self.zab.wants_renewal() && !self.holds_proposals() {
             self.zab.renew(now_ms);
         }
-        let leads = matches!(self.zab.standing(), RoleStatus::Leading { .. });
+        let leads = matches!(self.zab.role_status(), RoleStatus::Leading { .. });
         if self.leaving && !self.zab.has_left() && (!leads || self.is_drained()) {
             self.zab.leave(now_ms);
         }
@@ -311,7 +311,7 @@ impl Sequencer {
             self.zab.yield_to_others(now_ms);
         }
         // A follower that is catching up reports too, because the leader waits for it before expiring its former clients.
-        if let RoleStatus::Following { serving, .. } = self.zab.standing()
+        if let RoleStatus::Following { serving, .. } = self.zab.role_status()
             && (serving || !mutant!(ExpiryWaitsForCatchUp))
             && let Some((round, sessions)) = self.touches.report(self.zab.epoch(), self.zab.heard_round(), self.config.tick_ms, now_ms)
         {

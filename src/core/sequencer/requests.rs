@@ -27,7 +27,7 @@ impl Sequencer {
         if self.orders_at_once() && self.has_forward_capacity() {
             return self.order_own(shard, submit, state, now_ms, wall_ms);
         }
-        if let RoleStatus::Following { serving: true, .. } = self.zab.standing()
+        if let RoleStatus::Following { serving: true, .. } = self.zab.role_status()
             && self.parked.is_empty()
         {
             self.forward(shard, submit, state);

@@ -49,7 +49,7 @@ const WATCHES_MAX: usize = 2000;
 
 impl Shard {
     #[inline]
-    pub fn figures(&self) -> ShardStats {
+    pub fn stats(&self) -> ShardStats {
         let ConnectionUsage { unparsed_bytes, queued_bytes, held_bytes, outstanding } = *self.conns.usage();
         ShardStats { connections: self.conns.count() as u64, outstanding, unparsed_bytes, queued_bytes, held_bytes, ..self.metrics.stats }
     }

@@ -27,7 +27,7 @@ impl TreeState {
         if self.compaction.is_none() && self.heap.close_sparse_chunks() {
             self.compaction = Some(CompactionCursor::Nodes(0));
         }
-        let goes_on = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
+        let continues = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
         let mut read_bytes = 0;
         for _ in 0..parts {
             let Some(next) = self.compaction.filter(|_| read_bytes < parts * PART_BYTES) else { break };
@@ -41,7 +41,7 @@ impl TreeState {
                 }
             };
         }
-        goes_on
+        continues
     }
 
     /// Releases the empty chunks that are kept for future writes. Call when the server is idle.

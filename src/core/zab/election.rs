@@ -149,7 +149,7 @@ impl Zab {
     }
 
     /// Explains to an operator why there is no leader, if this server knows.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn no_leader_reason(&self) -> Option<String> {
         if let ZabRole::Repairing(repair) = &self.role {
             return Some(repair.to_string());
         }
@@ -191,7 +191,7 @@ impl Zab {
         let problems = Some(problems.collect::<String>()).filter(|problems| !problems.is_empty());
         let remedy =
             |problems| format!("{problems}{remedy} are gone for good, rebuild the ensemble with `falconer recover --from-this-server`");
-        problems.map(remedy).or_else(|| self.restart.obstacle(self.log.durable().zxid, &silent))
+        problems.map(remedy).or_else(|| self.restart.no_leader_reason(self.log.durable().zxid, &silent))
     }
 
     /// Whether this server may bootstrap with `peer`: neither has a history, and only the configured membership applies.

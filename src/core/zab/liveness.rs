@@ -234,7 +234,7 @@ impl Zab {
     // ---- a leader
 
     /// Whether `peer` is a learner of this leader and has been heard within its timeout.
-    pub(super) fn hears(&self, peer: u16) -> bool {
+    pub(super) fn is_responsive(&self, peer: u16) -> bool {
         let ZabRole::Leader(leader) = &self.role else { return false };
         leader.learners.get(&peer).is_some_and(|learner| {
             let reports_ms = if learner.is_fed_elsewhere() { 2 * self.report_ms() } else { 0 };
@@ -248,7 +248,7 @@ impl Zab {
         let ZabRole::Leader(leader) = &self.role else { return false };
         let counting = |server: u16| leader.learners.get(&server).filter(|learner| learner.counts);
         let heard_ms = self.voters.reached(|server| if server == me { now_ms } else { counting(server).map_or(0, |l| l.heard_ms) });
-        if !self.voters.is_quorum(|server| server == me || counting(server).is_some() && self.hears(server)) {
+        if !self.voters.is_quorum(|server| server == me || counting(server).is_some() && self.is_responsive(server)) {
             let silent_ms = self.timeouts.silence_ms(Silence::Quorum, me, now_ms);
             // Voters whose links have closed are gone, not slow.
             if heard_ms > 0 {

@@ -220,7 +220,7 @@ enum WireCorruption {
     Swap(usize, usize),
 }
 
-fn mishap() -> impl Strategy<Value = WireCorruption> {
+fn corruption() -> impl Strategy<Value = WireCorruption> {
     prop_oneof![
         (any::<usize>(), 0..8u8).prop_map(|(at, bit)| WireCorruption::Flip(at, bit)),
         any::<usize>().prop_map(WireCorruption::Cut),
@@ -231,7 +231,7 @@ fn mishap() -> impl Strategy<Value = WireCorruption> {
 }
 
 impl WireCorruption {
-    fn befalls(&self, bytes: &mut Vec<u8>) {
+    fn apply_to(&self, bytes: &mut Vec<u8>) {
         let len = bytes.len();
         if len == 0 {
             return;
@@ -269,10 +269,10 @@ proptest! {
     #[test]
     fn a_corrupted_message_is_rejected_or_decodes_differently(
         draw in draw(),
-        mishaps in prop::collection::vec(mishap(), 1..4),
+        damages in prop::collection::vec(corruption(), 1..4),
     ) {
         let mut fields = draw.frame().split_off(4);
-        mishaps.iter().for_each(|mishap| mishap.befalls(&mut fields));
+        damages.iter().for_each(|damage| damage.apply_to(&mut fields));
         refused_or_canonical(&fields);
     }
 
@@ -283,11 +283,11 @@ proptest! {
     }
 
     #[test]
-    fn a_corrupted_length_never_exceeds_the_input(draw in draw(), mishap in mishap(), more in 0..9usize) {
+    fn a_corrupted_length_never_exceeds_the_input(draw in draw(), damage in corruption(), more in 0..9usize) {
         let mut bytes = draw.frame();
         bytes.resize(bytes.len() + more, 7);
         let mut prefix = bytes[..4].to_vec();
-        mishap.befalls(&mut prefix);
+        damage.apply_to(&mut prefix);
         bytes.splice(..4, prefix);
         if let Ok(Some(len)) = frame_len(&bytes) {
             prop_assert!(len > 4 && len <= bytes.len());

@@ -259,7 +259,7 @@ impl Zab {
         self.log.positions().last()
     }
 
-    pub fn standing(&self) -> RoleStatus {
+    pub fn role_status(&self) -> RoleStatus {
         match &self.role {
             ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => RoleStatus::Looking,
             ZabRole::Leader(leader) => RoleStatus::Leading { epoch: leader.epoch, established: leader.established },

@@ -230,7 +230,7 @@ impl Zab {
         } else if !relay.feeds && could && now_ms >= relay.feeds_from_ms {
             relay.feeds = true;
             let epoch = follower.epoch;
-            self.tell_observers(epoch, true);
+            self.notify_observers(epoch, true);
         }
     }
 
@@ -240,11 +240,11 @@ impl Zab {
         if std::mem::take(&mut follower.relay.feeds) {
             follower.behind.clear();
             let epoch = follower.epoch;
-            self.tell_observers(epoch, false);
+            self.notify_observers(epoch, false);
         }
     }
 
-    fn tell_observers(&mut self, epoch: u32, on: bool) {
+    fn notify_observers(&mut self, epoch: u32, on: bool) {
         let observers: BTreeSet<u16> = self.outbox.peers().filter(|peer| !self.voters.is_voter(*peer)).collect();
         self.outbox.broadcast(&PeerMessage::Feeds { epoch, on }, |peer| observers.contains(&peer));
     }

@@ -65,7 +65,7 @@ impl RestartGuard {
     }
 
     /// Explains to an operator why this server, whose log ends at `last`, does not campaign.
-    pub fn obstacle(&self, last: Zxid, unresponsive: &str) -> Option<String> {
+    pub fn no_leader_reason(&self, last: Zxid, unresponsive: &str) -> Option<String> {
         (!self.permits(last) && !unresponsive.is_empty()).then(|| {
             format!(
                 "replication.rollback_protection is on, and this server cannot yet rule out that its disk is an old copy; no response \

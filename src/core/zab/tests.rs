@@ -178,7 +178,7 @@ impl ZabTestNet {
     }
 
     fn leader(&self) -> Option<(u16, u32)> {
-        let leads = |(id, s): (&u16, &ZabTestServer)| match s.zab.standing() {
+        let leads = |(id, s): (&u16, &ZabTestServer)| match s.zab.role_status() {
             RoleStatus::Leading { epoch, established: true } => Some((*id, epoch)),
             _ => None,
         };
@@ -255,7 +255,7 @@ fn a_leader_that_is_voted_out_hands_over_and_follows() {
     net.wait(1000);
     let (new, epoch) = net.leader().unwrap();
     assert!(others.contains(&new) && !net.zab(old).is_voter());
-    assert_eq!(net.zab(old).standing(), RoleStatus::Following { leader: new, serving: true });
+    assert_eq!(net.zab(old).role_status(), RoleStatus::Following { leader: new, serving: true });
     assert_eq!(net.zab(old).epoch(), epoch);
 }
 
@@ -344,7 +344,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     let zab = net.zab(leader);
     zab.renew_soon();
     zab.renew(now_ms);
-    assert_eq!(zab.standing(), RoleStatus::Looking);
+    assert_eq!(zab.role_status(), RoleStatus::Looking);
     let asker = Origin { server: leader % 3 + 1, ..Origin::default() };
     assert!(zab.answer(&asker, Zxid::begin(epoch), ForwardResponseCode::Synced).is_some());
     net.wait(500);
@@ -434,7 +434,7 @@ fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
         net.cut = BTreeSet::from([old]);
         let ZabConfig { election_timeout_ms, heartbeat_ms, .. } = ZabConfig::new(1, Ensemble::alone(1));
         net.wait(election_timeout_ms + 2 * heartbeat_ms);
-        let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.standing(), RoleStatus::Leading { .. }));
+        let successor = net.servers.iter().find(|(id, s)| **id != old && matches!(s.zab.role_status(), RoleStatus::Leading { .. }));
         let (_, successor) = successor.expect("the election takes only one timeout");
         assert_eq!(successor.zab.epoch(), epoch + 1, "at the first attempt");
     }

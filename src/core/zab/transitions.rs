@@ -105,7 +105,7 @@ impl Zab {
             ZabRole::Candidate(candidate) => (true, candidate.epoch),
             _ => (false, self.epoch()),
         };
-        let transition = Transition { to: self.standing(), is_candidate, epoch, cause };
+        let transition = Transition { to: self.role_status(), is_candidate, epoch, cause };
         if self.transitions.recent.len() == TRANSITIONS_KEPT {
             self.transitions.recent.pop_front();
         }

@@ -239,7 +239,7 @@ impl Zab {
             return;
         }
         // A server that serves was checked when it joined, and its own fsync may lag behind the watermark.
-        let serves = matches!(self.standing(), RoleStatus::Leading { .. } | RoleStatus::Following { serving: true, .. });
+        let serves = matches!(self.role_status(), RoleStatus::Leading { .. } | RoleStatus::Following { serving: true, .. });
         let is_missed =
             |seen: &&AckWatermark| seen.server == self.me() && self.disk.is_member() && self.log.durable().zxid < seen.zxid && !serves;
         match disks.iter().find(is_missed).copied() {

@@ -169,7 +169,7 @@ impl ServerStats {
     }
 
     /// Returns the reason the server should not receive clients, or `None` if it is ready.
-    pub fn why_not_ready(&self) -> Option<String> {
+    pub fn not_ready_reason(&self) -> Option<String> {
         if let Some(loading) = self.loading {
             return Some(format!("loading data: {} of {} MiB", loading.done_bytes >> 20, loading.total_bytes >> 20));
         }

@@ -227,7 +227,7 @@ impl Page {
 
     /// Returns true if the route resets stats or sets the trace mask.
     #[doc(hidden)]
-    pub fn changes_figures(&self) -> bool {
+    pub fn resets_stats(&self) -> bool {
         matches!(self, Page::Command { command, .. } if command.right == Right::Reset)
     }
 
@@ -248,7 +248,7 @@ impl Page {
                 status["command_url"] = commands.into();
                 HttpResponse::json(status.to_string())
             }
-            Page::Ready => match stats.why_not_ready() {
+            Page::Ready => match stats.not_ready_reason() {
                 None => HttpResponse::text(200, "ok\n"),
                 Some(why) => HttpResponse::text(503, why + "\n"),
             },

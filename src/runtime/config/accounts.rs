@@ -56,7 +56,7 @@ pub struct SaslConfig {
 
 impl SaslConfig {
     /// Whether any client can authenticate with SASL.
-    pub fn has_somebody(&self) -> bool {
+    pub fn has_users(&self) -> bool {
         !self.users.0.is_empty() || self.kerberos.is_some()
     }
 

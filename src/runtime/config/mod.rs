@@ -95,7 +95,7 @@ impl Config {
     }
 
     /// Whether every client must authenticate, with a required scheme or a TLS certificate.
-    pub fn admits_nobody_unknown(&self) -> bool {
+    pub fn requires_authentication(&self) -> bool {
         !self.auth.required.is_empty() || !self.client.plaintext && self.tls.policy.clients == ClientAuth::Need
     }
 

@@ -154,7 +154,7 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
         PeerRevocation if links.accept_uncertified => {
             Coverage::Missing("a revoked peer could still connect; turn links.accept_uncertified (portUnification) off first")
         }
-        ClientAuthentication | ClientCertificates if !authenticates && config.admits_nobody_unknown() => Coverage::Partial(
+        ClientAuthentication | ClientCertificates if !authenticates && config.requires_authentication() => Coverage::Partial(
             "any process on this machine can read the data through the peer port; set replication.peer_secret_file (peerSecretFile)",
         ),
         ClientAuthentication | ClientEncryption | ClientCertificates | ClientRevocation | AdminCertificates | Audit => Coverage::Full,
@@ -166,7 +166,7 @@ fn peer_coverage(protection: Protection, config: &Config) -> Coverage {
 fn learner_coverage(protection: Protection, config: &Config) -> Coverage {
     use Protection::*;
     match protection {
-        ClientAuthentication | ClientCertificates if config.admits_nobody_unknown() => Coverage::Missing(
+        ClientAuthentication | ClientCertificates if config.requires_authentication() => Coverage::Missing(
             "clients of ZooKeeper learners would not have to authenticate; remove learners.quorum_port (learnerQuorumPort)",
         ),
         ClientEncryption | PeerEncryption | PeerAuthentication if !config.learners.address.is_loopback() => Coverage::Missing(

@@ -116,7 +116,7 @@ impl ConfigBuilder {
                     let remedy = "client certificates are not requested; set client.tls_port, and tls.clients to need or want";
                     return Err(ConfigError::Relation(unusable(remedy)));
                 }
-                "sasl" if !sasl.has_somebody() => {
+                "sasl" if !sasl.has_users() => {
                     self.warnings.push(unusable("no users or keytab are configured; set sasl.jaas_file (java.security.auth.login.config)"));
                 }
                 _ => {}

@@ -217,7 +217,7 @@ const GONE: &str = "the log no longer contains this position; start with a new f
 fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), HttpResponse> {
     let work = || {
         // Keep the backup from slowing down clients on a busy machine.
-        sys::step_aside();
+        sys::set_lowest_priority();
         work();
     };
     let spawned = thread::Builder::new().name("backup".into()).spawn(work);

@@ -24,7 +24,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Event from a connection thread to the learner core.
 pub enum ZkLearnerEvent {
-    Came { stream: TcpStream, from: SocketAddr },
+    Accepted { stream: TcpStream, from: SocketAddr },
     Said { link: ConnId, said: ZkLearnerPacket },
     Gone { link: ConnId, why: String },
 }
@@ -47,7 +47,7 @@ impl ZkLearnerMailbox {
 
 /// Starts the thread that accepts learners from allowed addresses.
 pub fn listen(listeners: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
-    let accept = move || listeners.accept_loop(&listeners.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Came { stream, from }));
+    let accept = move || listeners.accept_loop(&listeners.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Accepted { stream, from }));
     thread::Builder::new().name("learner-door".into()).spawn(accept)?;
     Ok(())
 }
@@ -91,7 +91,7 @@ impl ZkLearnerSender {
         Ok(ZkLearnerSender { queue, queued_bytes, stream, sent })
     }
 
-    pub fn say(&self, piece: ZkLearnerOutput) {
+    pub fn send(&self, piece: ZkLearnerOutput) {
         let bytes = if let ZkLearnerOutput::Bytes(bytes) = &piece { bytes.len() } else { 0 };
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
             tracing::warn!("closing the connection of a ZooKeeper learner: its send queue is full");

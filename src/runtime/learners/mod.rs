@@ -222,7 +222,7 @@ impl ZkLearnerDriver {
             && let Ok(news) = self.events.try_recv()
         {
             match news {
-                ZkLearnerEvent::Came { stream, from } => {
+                ZkLearnerEvent::Accepted { stream, from } => {
                     let link = self.machine.accept(from.to_string());
                     match ZkLearnerSender::start(stream, link, self.mailbox.clone()) {
                         Ok(line) => drop(self.senders.insert(link, line)),
@@ -258,7 +258,7 @@ impl ZkLearnerDriver {
                 }
             };
             if let Some(line) = self.senders.get(&link) {
-                line.say(piece);
+                line.send(piece);
             }
         }
         let watching = !self.machine.is_empty();
@@ -294,7 +294,7 @@ impl ZkLearnerDriver {
         let core = &self.ends.server.cores[self.ends.core];
         let idle_ms = if self.machine.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
         core.sleep.announce();
-        if !self.ends.commits.has_news() && !self.ends.downs.has_news() && !self.exiting {
+        if !self.ends.commits.has_pending() && !self.ends.downs.has_pending() && !self.exiting {
             core.waker.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
         }
         core.sleep.awake();

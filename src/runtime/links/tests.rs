@@ -16,7 +16,7 @@ struct Server {
     come: mpsc::Receiver<PeerLink>,
 }
 
-fn standing(cluster: u128, has_history: bool) -> DurableClusterState {
+fn cluster_state(cluster: u128, has_history: bool) -> DurableClusterState {
     DurableClusterState { cluster, has_history, version: version::OLDEST }
 }
 
@@ -39,7 +39,7 @@ fn config(server: u16, peers: &[(u16, u16)], secret: Option<PeerSecretKey>) -> P
 
 fn start(config: PeerConnectorConfig) -> Server {
     let (sender, come) = mpsc::channel();
-    let identity = Arc::new(SharedClusterState::new(standing(CLUSTER, true)));
+    let identity = Arc::new(SharedClusterState::new(cluster_state(CLUSTER, true)));
     let links = PeerConnector::start(config, identity, move |link| drop(sender.send(link))).unwrap();
     Server { links, come }
 }
@@ -166,9 +166,10 @@ fn who_does_not_belong_is_refused_and_who_does_gets_in_all_the_same() {
     let mut other = config(3, &[(1, one.port())], secret("the right one, long enough"));
     other.incarnation = 4;
     let (sender, come) = mpsc::channel();
-    let links =
-        PeerConnector::start(other, Arc::new(SharedClusterState::new(standing(CLUSTER + 1, true))), move |link| drop(sender.send(link)))
-            .unwrap();
+    let links = PeerConnector::start(other, Arc::new(SharedClusterState::new(cluster_state(CLUSTER + 1, true))), move |link| {
+        drop(sender.send(link))
+    })
+    .unwrap();
     let stray = Server { links, come };
     for server in [&wrong, &none, &unknown, &stray, &one] {
         server.no_link();
@@ -212,16 +213,16 @@ fn a_secret_changes_on_one_server_after_the_other() {
 
 #[test]
 fn an_identity_that_was_taken_on_later_counts() {
-    let identity = Arc::new(SharedClusterState::new(standing(0, false)));
+    let identity = Arc::new(SharedClusterState::new(cluster_state(0, false)));
     let (sender, come) = mpsc::channel();
     let links = PeerConnector::start(config(1, &[(2, 1)], None), identity.clone(), move |link| drop(sender.send(link))).unwrap();
     let one = Server { links, come };
     let two = start(config(2, &[(1, one.port())], None));
     drop((one.link(), two.link()));
-    identity.set(standing(CLUSTER + 1, true));
+    identity.set(cluster_state(CLUSTER + 1, true));
     two.links.lost(1);
     two.no_link();
-    identity.set(standing(CLUSTER, true));
+    identity.set(cluster_state(CLUSTER, true));
     drop((one.link(), two.link()));
 }
 
@@ -287,11 +288,12 @@ fn all_addresses_of_a_server_are_tried() {
 fn without_a_secret_only_this_machine_is_talked_to() {
     let mut open = config(1, &[], None);
     open.listen.push("0.0.0.0:0".parse().unwrap());
-    let refused = PeerConnector::start(open, Arc::new(SharedClusterState::new(standing(0, false))), |_| {}).err().unwrap().to_string();
+    let refused = PeerConnector::start(open, Arc::new(SharedClusterState::new(cluster_state(0, false))), |_| {}).err().unwrap().to_string();
     assert!(refused.contains("peerSecretFile"), "{refused}");
     let mut taken = config(1, &[], None);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     taken.listen = vec![listener.local_addr().unwrap()];
-    let refused = PeerConnector::start(taken, Arc::new(SharedClusterState::new(standing(0, false))), |_| {}).err().unwrap().to_string();
+    let refused =
+        PeerConnector::start(taken, Arc::new(SharedClusterState::new(cluster_state(0, false))), |_| {}).err().unwrap().to_string();
     assert!(refused.contains("is in use"), "{refused}");
 }

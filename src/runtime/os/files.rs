@@ -140,7 +140,7 @@ impl FileDisk {
     }
 
     /// Moves the data files into a new quarantine directory and returns its path. Completes a move that a crash interrupted.
-    pub fn set_aside(&self) -> Result<PathBuf, FilesError> {
+    pub fn quarantine(&self) -> Result<PathBuf, FilesError> {
         let mut dirs = vec![&self.data_dir];
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
         let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(quarantine_dir_name(*number)).exists());
@@ -171,12 +171,12 @@ impl FileDisk {
     }
 
     /// Returns true if a quarantine was requested or interrupted and has not completed.
-    pub fn is_half_set_aside(&self) -> bool {
+    pub fn is_quarantine_pending(&self) -> bool {
         [&self.data_dir, &self.log_dir].iter().any(|dir| dir.join(QUARANTINE_STAGING).exists())
     }
 
     /// Returns true if a quarantine directory exists, which means that this server has had data.
-    pub fn has_set_aside(&self) -> bool {
+    pub fn has_quarantine(&self) -> bool {
         self.quarantine_dirs().any(|path| !path.ends_with(QUARANTINE_STAGING))
     }
 
@@ -191,7 +191,7 @@ impl FileDisk {
     }
 
     /// Returns true if the `initialize` file exists. As in ZooKeeper, it marks the ensemble as new.
-    pub fn is_said_to_be_new(&self) -> bool {
+    pub fn has_initialize_file(&self) -> bool {
         self.data_dir.join(INITIALIZE).exists()
     }
 
@@ -451,13 +451,13 @@ mod tests {
             LogTestServer::run(&FileDisk::open(&data, &log).unwrap(), &mut LogModel::default(), 1, 120).unwrap();
             let disk = FileDisk::open(&data, &log).unwrap();
             let names: Vec<String> = disk.list().unwrap().into_iter().filter(|name| is_data_file(name)).collect();
-            assert!(names.len() > 2 && disk.has_set_aside() == (number > 1));
+            assert!(names.len() > 2 && disk.has_quarantine() == (number > 1));
             // Simulate a crash during the move, which the next start must complete.
             std::fs::create_dir(data.join(QUARANTINE_STAGING)).unwrap();
             std::fs::rename(data.join("superblock"), data.join(QUARANTINE_STAGING).join("superblock")).unwrap();
-            assert!(disk.is_half_set_aside());
-            assert_eq!(disk.set_aside().unwrap(), data.canonicalize().unwrap().join(quarantine_dir_name(number)));
-            assert!(!disk.is_half_set_aside() && !disk.list().unwrap().iter().any(|name| is_data_file(name)));
+            assert!(disk.is_quarantine_pending());
+            assert_eq!(disk.quarantine().unwrap(), data.canonicalize().unwrap().join(quarantine_dir_name(number)));
+            assert!(!disk.is_quarantine_pending() && !disk.list().unwrap().iter().any(|name| is_data_file(name)));
             let both = FileDisk::open_existing(&data.join(quarantine_dir_name(number)), &log.join(quarantine_dir_name(number))).unwrap();
             let kept: Vec<String> = both.list().unwrap().into_iter().filter(|name| is_data_file(name)).collect();
             assert_eq!(kept, names);

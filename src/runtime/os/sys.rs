@@ -243,12 +243,12 @@ pub fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
 }
 
 /// Lowers the calling thread's priority below that of the event loops.
-pub fn give_way() {
+pub fn lower_priority() {
     set_nice(10);
 }
 
 /// Gives the calling thread the lowest priority: about 1/70 of a CPU that it shares with a busy thread of normal priority.
-pub fn step_aside() {
+pub fn set_lowest_priority() {
     set_nice(19);
 }
 

@@ -297,7 +297,7 @@ impl PipelineDriver {
     }
 
     /// Handles a control message.
-    pub fn mail(&mut self, ring: &mut IoRing, mail: PipelineMessage, now: ClockReading) {
+    pub fn on_message(&mut self, ring: &mut IoRing, mail: PipelineMessage, now: ClockReading) {
         match mail {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.done(done, now),
@@ -330,9 +330,9 @@ impl PipelineDriver {
     }
 
     /// Returns true if there are requests or peer events that the pipeline can process now.
-    pub fn has_news(&self) -> bool {
-        let has_requests = || self.pipeline.admits() && self.ups.iter().any(ByteConsumer::has_news);
-        !self.pipeline.is_busy() && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_news) || has_requests())
+    pub fn has_pending(&self) -> bool {
+        let has_requests = || self.pipeline.admits() && self.ups.iter().any(ByteConsumer::has_pending);
+        !self.pipeline.is_busy() && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_pending) || has_requests())
     }
 
     /// Returns how long this core may sleep, in ms.

@@ -68,7 +68,7 @@ impl PipelineDriver {
             // The main thread receives this unless startup has failed.
             let _ = self.milestones.send(LifecycleEvent::Serving);
         }
-        let standing = self.pipeline.node().standing();
+        let standing = self.pipeline.node().role_status();
         if self.server.expects_learners {
             self.publish_leader(standing);
         }
@@ -79,7 +79,7 @@ impl PipelineDriver {
         self.log_list_change(now);
         if standing == RoleStatus::Looking && now.ms >= self.role_tracker.explain_ms && self.role_tracker.last_logged == Some(standing) {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            self.pipeline.node().obstacle().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
+            self.pipeline.node().no_leader_reason().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
         }
         if self.role_tracker.last_logged == Some(standing) {
             return;
@@ -132,15 +132,15 @@ impl PipelineDriver {
         if self.standalone {
             return None;
         }
-        let SequencerStats { epoch, barriers_waiting, learners } = self.pipeline.node().figures();
-        let leader = match self.pipeline.node().standing() {
+        let SequencerStats { epoch, barriers_waiting, learners } = self.pipeline.node().stats();
+        let leader = match self.pipeline.node().role_status() {
             RoleStatus::Looking => None,
             RoleStatus::Following { leader, .. } => Some(leader),
             RoleStatus::Leading { .. } => Some(self.identity.1),
         };
         let observes = !self.pipeline.node().votes();
         let learner = if observes { ServerMode::Observer } else { ServerMode::Follower };
-        let (mode, state) = match self.pipeline.node().standing() {
+        let (mode, state) = match self.pipeline.node().role_status() {
             RoleStatus::Looking => (learner, "looking - election"),
             RoleStatus::Following { serving: false, .. } if observes => (learner, "observing - synchronization"),
             RoleStatus::Following { serving: true, .. } if observes => (learner, "observing - broadcast"),
@@ -152,7 +152,7 @@ impl PipelineDriver {
         Some(ReplicationStats {
             mode,
             state,
-            obstacle: self.pipeline.node().obstacle().unwrap_or_default(),
+            obstacle: self.pipeline.node().no_leader_reason().unwrap_or_default(),
             data_loss: self.pipeline.node().conflict().map(|conflict| conflict.to_string()),
             list_change: self.pipeline.node().pending_list_change().map(ListChangeStatus::from),
             leader,

@@ -280,7 +280,7 @@ impl Epoll {
         &mut self.memory[usize::from(data.buffer) * self.buffer_bytes..][..data.len as usize]
     }
 
-    pub fn give_back(&mut self, data: ReceivedBuffer) {
+    pub fn recycle(&mut self, data: ReceivedBuffer) {
         self.free.push(data.buffer);
     }
 

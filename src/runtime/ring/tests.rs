@@ -72,7 +72,7 @@ fn echo(ring: &mut IoRing, listener: &TcpListener, conns: usize) {
             IoEvent::Received { token, data, more } => {
                 let (socket, waiting, sending) = &mut sockets[token.slot as usize];
                 waiting.extend_from_slice(ring.bytes(&data));
-                ring.give_back(data);
+                ring.recycle(data);
                 if !more {
                     ring.receive(socket.as_raw_fd(), token);
                 }
@@ -140,7 +140,7 @@ fn a_cancelled_receive_leaves_the_bytes_in_the_socket(host: IoBackend) {
         IoEvent::Received { token: t, data, .. } => {
             assert_eq!(t, token(0));
             let bytes = ring.bytes(&data).to_vec();
-            ring.give_back(data);
+            ring.recycle(data);
             Some(bytes)
         }
         _ => None,

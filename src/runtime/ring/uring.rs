@@ -193,8 +193,8 @@ impl Uring {
         self.provided.bytes_mut(data)
     }
 
-    pub fn give_back(&mut self, data: ReceivedBuffer) {
-        self.provided.give_back(data);
+    pub fn recycle(&mut self, data: ReceivedBuffer) {
+        self.provided.recycle(data);
     }
 
     // ---- waiting and completions
@@ -303,7 +303,7 @@ impl Uring {
                 // The end of the stream may come with an empty buffer.
                 if let Some(buffer) = used {
                     let empty = self.provided.filled(buffer, 0);
-                    self.provided.give_back(empty);
+                    self.provided.recycle(empty);
                 }
                 if result == -libc::ENOBUFS {
                     self.provided.ran_out();

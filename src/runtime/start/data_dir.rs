@@ -19,14 +19,14 @@ use std::path::PathBuf;
 pub(super) fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, StartError> {
     // Recovery reports why a superblock is unreadable.
     let superblock = Superblock::read(disk).ok().flatten().map(|(superblock, _)| superblock);
-    if disk.is_half_set_aside() {
+    if disk.is_quarantine_pending() {
         check_no_standalone_quarantine(disk, config)?;
-        let path = disk.set_aside()?;
+        let path = disk.quarantine()?;
         tracing::warn!(path = %path.display(), "quarantined the data files as requested; fetching the data from the other servers");
         return format(disk, config, false);
     }
     check_server_id(config, superblock.as_ref())?;
-    let is_new = is_new || disk.is_said_to_be_new();
+    let is_new = is_new || disk.has_initialize_file();
     let lists_peers =
         config.ensemble.iter().flat_map(|ensemble| &ensemble.servers).any(|peer| peer.id != config.server.id && !peer.observer);
     // The ensemble may have grown since the configuration was written.
@@ -88,7 +88,7 @@ pub(super) fn begin_run(disk: &FileDisk, recovered: &RecoveredLog) -> Result<(),
 }
 
 fn quarantine(disk: &FileDisk, config: &Config, cause: &str) -> Result<RecoveredLog, StartError> {
-    let path = disk.set_aside()?;
+    let path = disk.quarantine()?;
     tracing::error!(error = %cause, path = %path.display(), "quarantined corrupt data files; fetching the data from the other servers");
     format(disk, config, false)
 }
@@ -101,8 +101,8 @@ fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog
         segment_bytes: SEGMENT_BYTES as u64,
         // In an ensemble a new directory does not vote yet: an earlier disk with this server id may have made promises.
         member: config.ensemble.is_none(),
-        after_damage: disk.has_set_aside(),
-        founds: is_new && !disk.has_set_aside(),
+        after_damage: disk.has_quarantine(),
+        founds: is_new && !disk.has_quarantine(),
     };
     recovery::format(disk, &format)?;
     Ok(recovery::sync_and_inspect(disk, || ())?.next_run(false))

@@ -128,7 +128,7 @@ impl World {
         // Skip a leader that is transferring leadership.
         let leads = |m: &&SimMachine| {
             let node = m.process.as_ref().map(|process| process.pipeline.node());
-            node.is_some_and(|node| matches!(node.standing(), RoleStatus::Leading { established: true, .. }) && node.proposes())
+            node.is_some_and(|node| matches!(node.role_status(), RoleStatus::Leading { established: true, .. }) && node.proposes())
         };
         let caught_up = |m: &SimMachine| {
             m.process
@@ -146,12 +146,12 @@ impl World {
             None => format!("server {server} is down"),
             Some(p) => {
                 let applied: Vec<String> = p.shards.iter().map(|s| s.replica.applied().to_string()).collect();
-                let (standing, serves) = (p.pipeline.node().standing(), p.pipeline.node().serves());
+                let (standing, serves) = (p.pipeline.node().role_status(), p.pipeline.node().serves());
                 let (promise, tail) = (p.pipeline.journal().superblock().promise(), p.pipeline.journal().durable().zxid);
                 let (ready, low, writing) = (p.pipeline.journal().ready(), p.pipeline.journal().space_low(), p.writing);
                 let tasks: Vec<usize> = p.threads.values().map(|thread| thread.tasks.len()).collect();
                 let log = format!("log ready {ready} low {low} writing {writing} tasks {tasks:?}");
-                let obstacle = p.pipeline.node().obstacle().unwrap_or_default();
+                let obstacle = p.pipeline.node().no_leader_reason().unwrap_or_default();
                 format!("server {server} {standing:?} serves {serves} {promise:x?} durable {tail} applied {applied:?} {log} {obstacle}")
             }
         };

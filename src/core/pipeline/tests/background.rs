@@ -119,7 +119,7 @@ fn a_disconnect_during_a_long_list_leaks_nothing() {
     [one, other].into_iter().for_each(|client| server.hang_up(client));
     let shard = &mut server.shards[0];
     shard.long_reply(in_flight.answer());
-    assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.figures().queued_bytes == 0);
+    assert!(shard.next_long_read().is_none() && shard.watches().is_empty() && shard.stats().queued_bytes == 0);
 }
 
 /// Sets up many watchers of every change to `/a` and one watcher of another node, all on one shard, and submits the changes to `/a`.
@@ -144,7 +144,7 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
     many_clients.iter().chain([&other]).for_each(|client| server.send(*client, 8, &get("/a", false)));
     server.act();
     assert_eq!(xids(&server.frames(other)), [1, 8]);
-    assert!(server.shards[0].figures().events.iter().sum::<u64>() < 150_000, "of 300,000");
+    assert!(server.shards[0].stats().events.iter().sum::<u64>() < 150_000, "of 300,000");
     server.settle();
     for (at, client) in many_clients.into_iter().enumerate() {
         let mut expected = [vec![-1; 10_020], vec![8]].concat();
@@ -153,7 +153,7 @@ fn many_events_span_iterations_and_delay_only_their_watchers() {
         }
         assert!(xids(&server.frames(client)) == expected, "client {at}");
     }
-    assert_eq!(server.shards[0].figures().queued_bytes, 0);
+    assert_eq!(server.shards[0].stats().queued_bytes, 0);
 }
 
 #[test]

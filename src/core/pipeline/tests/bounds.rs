@@ -103,22 +103,22 @@ fn partial_requests_share_a_budget() {
         server.shards[client.shard].receive(client.conn, &partial_frame(1 << 20, 140_000));
     }
     server.act();
-    assert_eq!((server.shards[0].figures().unparsed_bytes, closed(&server)), (280_000, vec![]));
+    assert_eq!((server.shards[0].stats().unparsed_bytes, closed(&server)), (280_000, vec![]));
     // A small partial request is always allowed, as is any complete one.
     server.shards[0].receive(clients[2].conn, &partial_frame(1 << 20, 40_000)[..40_000]);
     server.act();
-    assert_eq!((server.shards[0].figures().unparsed_bytes, closed(&server)), (320_000, vec![]));
+    assert_eq!((server.shards[0].stats().unparsed_bytes, closed(&server)), (320_000, vec![]));
     // A client that continues a long request is closed; the others are unaffected.
     server.shards[0].receive(clients[1].conn, &[0; 1000]);
     server.act();
     assert_eq!(closed(&server), [clients[1]]);
-    assert_eq!((server.shards[0].figures().unparsed_bytes, server.shards[0].figures().partial_requests_closed), (180_000, 1));
+    assert_eq!((server.shards[0].stats().unparsed_bytes, server.shards[0].stats().partial_requests_closed), (180_000, 1));
     server.shards[0].receive(clients[0].conn, &vec![0; (1 << 20) + 4 - 140_000]);
     server.settle();
     assert_eq!(server.frames(clients[0])[0].0.xid, -8);
-    assert_eq!(server.shards[0].figures().unparsed_bytes, 40_000);
+    assert_eq!(server.shards[0].stats().unparsed_bytes, 40_000);
     server.shards[0].closed(clients[2].conn);
-    assert_eq!((server.shards[0].figures().unparsed_bytes, server.shards[1].figures().unparsed_bytes), (0, 140_000));
+    assert_eq!((server.shards[0].stats().unparsed_bytes, server.shards[1].stats().unparsed_bytes), (0, 140_000));
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_long_request_is_received_to_its_end() {
         }
     }
     assert!(!server.shards[0].take_output(one.conn).is_empty());
-    assert_eq!(server.shards[0].figures().unparsed_bytes, 0);
+    assert_eq!(server.shards[0].stats().unparsed_bytes, 0);
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_request_that_began_while_others_waited_is_received_to_its_end() {
     let (first, rest) = frame.split_at(800_000);
     server.shards[0].receive(one.conn, first);
     assert_eq!(server.shards[0].next_action(), Some(ShardAction::Pause(one.conn)));
-    assert_eq!(server.shards[0].figures().receive_pauses, 1);
+    assert_eq!(server.shards[0].stats().receive_pauses, 1);
     server.prepare();
     server.commit();
     assert!(std::iter::from_fn(|| server.shards[0].next_action()).any(|action| action == ShardAction::Resume(one.conn)));
@@ -172,7 +172,7 @@ fn unread_output_shares_a_budget() {
         stop_reading(&mut server, client);
         (0..10).for_each(|n| server.send(client, n, &get("/large", false)));
     }
-    let queued = |server: &SoloServer| server.shards[0].figures().queued_bytes;
+    let queued = |server: &SoloServer| server.shards[0].stats().queued_bytes;
     // The first client gets responses until the total limit is reached; the second is limited to its small budget.
     assert_eq!(queued(&server) / 100_000, 5);
     assert_eq!(server.err(writer, &get("/none", false)), Code::NO_NODE, "small responses are always admitted");
@@ -196,7 +196,7 @@ fn slow_watchers_are_closed_earlier_under_memory_pressure() {
         server.call(writer, &create(&name));
         server.call(writer, &delete(&name));
     }
-    let figures = server.shards[0].figures();
+    let figures = server.shards[0].stats();
     assert!(figures.watchers_closed == 2 && figures.queued_bytes < 1_200_000, "{figures:?}");
 }
 
@@ -211,7 +211,7 @@ fn total_sessions_are_limited() {
     server.shards[0].receive(late.conn, &frame);
     server.settle();
     assert!(server.is_closed(late) && server.frames(late).is_empty());
-    assert_eq!(server.shards[0].figures().sessions_refused, 1);
+    assert_eq!(server.shards[0].stats().sessions_refused, 1);
     server.call(one, &Request::CloseSession);
     server.session(0);
 }
@@ -234,7 +234,7 @@ fn watches_are_limited() {
         (0..*count).for_each(|n| write_string(&mut body, ["/x", "/y", "/z"][n as usize]));
     });
     assert_eq!(server.err(three, &Request::decode(opcode::SET_WATCHES, &body).unwrap()), Code::SYSTEM_ERROR);
-    assert_eq!(server.shards[0].figures().watches_refused, 3);
+    assert_eq!(server.shards[0].stats().watches_refused, 3);
     assert_eq!(server.err(one, &get("/", false)), Code::OK);
 }
 
@@ -254,7 +254,7 @@ fn acl_length_follows_the_setting() {
         let request = Request::Create(CreateRequest { path: "/a".into(), data: None, acl, mode: CreateMode::PersistentSequential });
         assert_eq!(server.err(one, &request), expected, "{entries}");
     }
-    assert_eq!(server.shards[0].figures().writes_refused.invalid_acl, 1);
+    assert_eq!(server.shards[0].stats().writes_refused.invalid_acl, 1);
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn an_unfinished_handshake_times_out() {
     assert!(!server.is_closed(silent));
     server.wait(1);
     assert!(server.is_closed(silent));
-    assert_eq!(server.shards[0].figures().sessionless_expired, 1);
+    assert_eq!(server.shards[0].stats().sessionless_expired, 1);
 }
 
 #[test]

@@ -77,14 +77,14 @@ impl Trio {
     fn wait_for_leader(&mut self, leader: u16) {
         for _ in 0..1000 {
             self.now_ms += 10;
-            let leads = matches!(self.members[&leader].node.standing(), RoleStatus::Leading { .. });
+            let leads = matches!(self.members[&leader].node.role_status(), RoleStatus::Leading { .. });
             for id in (1..=3).filter(|id| leads || *id == leader) {
                 let member = self.members.get_mut(&id).unwrap();
                 member.node.tick(&member.state, self.now_ms, 1_000_000);
             }
             self.settle();
             if self.members.iter().all(|(id, member)| *id == self.cut || member.node.serves()) {
-                return assert!(matches!(self.members[&leader].node.standing(), RoleStatus::Leading { .. }));
+                return assert!(matches!(self.members[&leader].node.role_status(), RoleStatus::Leading { .. }));
             }
         }
         panic!("server {leader} was not elected");
@@ -263,7 +263,7 @@ fn a_late_request_does_not_recreate_a_session() {
         let submit =
             SubmitRequest { conn: client.conn, sequence: 9, route: 0, opcode: late.opcode(), session, local, ids: Some(&ids), body: &body };
         let TrioServer { node, state, .. } = trio.members.get_mut(&3).unwrap();
-        let forward = PeerMessage::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &submit.record() };
+        let forward = PeerMessage::Forward { epoch: node.stats().epoch, boot: 1, shard: 0, submit: &submit.record() };
         node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
         trio.settle();
         sessions(trio)
@@ -278,7 +278,7 @@ fn a_transfer_request_deposes_at_most_one_leader() {
     let mut trio = Trio::new();
     let mut client = requester(1, 0);
     let session = trio.create_session(&mut client);
-    let leads = |trio: &Trio, id: u16| matches!(trio.members[&id].node.standing(), RoleStatus::Leading { .. });
+    let leads = |trio: &Trio, id: u16| matches!(trio.members[&id].node.role_status(), RoleStatus::Leading { .. });
     let request_kind = |id: i32| id.to_be_bytes();
     trio.wait(500);
     trio.submit(&mut client, session, LEAD, Some("super"), &request_kind(2));
@@ -312,7 +312,7 @@ fn a_local_session_moves_during_its_upgrade() {
     let create = SubmitRequest { opcode: ephemeral.opcode(), ids: Some(&ids), body: &body, ..submit };
     node.up(0, ToSequencer::Submit(create), state, trio.now_ms, 1_000_000);
     let attach = SubmitRequest { conn: new.conn, opcode: op::ATTACH_SESSION, ..submit }.record();
-    let forward = PeerMessage::Forward { epoch: node.figures().epoch, boot: 1, shard: 0, submit: &attach };
+    let forward = PeerMessage::Forward { epoch: node.stats().epoch, boot: 1, shard: 0, submit: &attach };
     node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
     trio.settle();
     assert_eq!(trio.members[&3].state.session(session).map(|session| session.owner.server), Some(1));

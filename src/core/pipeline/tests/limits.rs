@@ -13,7 +13,7 @@ fn the_outstanding_limit_pauses_connections_with_pending_requests() {
     server.send(two, 0, &create("/b0"));
     server.send(two, 1, &create("/b1"));
     // Three requests of the first client, and one of the second because it had none pending.
-    assert_eq!(server.shards[0].figures().outstanding, 4);
+    assert_eq!(server.shards[0].stats().outstanding, 4);
     server.shards[1].set_outstanding_elsewhere(4);
     let three = server.session(1);
     server.settle();
@@ -23,7 +23,7 @@ fn the_outstanding_limit_pauses_connections_with_pending_requests() {
     server.shards[1].set_outstanding_elsewhere(3);
     server.send(three, 0, &create("/c0"));
     server.send(three, 1, &create("/c1"));
-    assert_eq!(server.shards[1].figures().outstanding, 1);
+    assert_eq!(server.shards[1].stats().outstanding, 1);
     server.settle();
     assert_eq!(errs(server.frames(three)), [Code::OK; 2]);
 }
@@ -39,7 +39,7 @@ fn connections_are_limited_per_address_and_in_total() {
     assert!(!accepted("10.0.0.1:1", 2, 4), "the third from one address");
     assert!(!accepted("10.0.0.2:1", 0, 5), "the sixth in total");
     assert!(accepted("127.0.0.1:1", 4, 4) && accepted("[::1]:1", 4, 4) && accepted("[::ffff:127.0.0.1]:1", 4, 4), "loopback is exempt");
-    assert_eq!(server.shards[0].figures().connections_rejected, 2);
+    assert_eq!(server.shards[0].stats().connections_rejected, 2);
     let strict = ShardConfig { loopback_exempt: false, ..shard_config };
     let mut server = SoloServer::with(ScenarioSetup { shard_config: strict, ..ScenarioSetup::default() });
     assert!(server.shards[0].accept("127.0.0.1:1".parse().unwrap(), ConnectionCounts { from_address: 2, total: 2 }, [0; 16]).is_none());

@@ -97,7 +97,7 @@ fn local_sessions_are_limited() {
     let all: Vec<SoloClient> = (0..3).map(|shard| server.session(shard % 2)).collect();
     assert_eq!(server.err(all[0], &create_as("/e", CreateMode::Ephemeral)), Code::OK);
     assert_eq!(server.connect(0, 0, [0; 16]).1, 0);
-    assert_eq!(server.shards[0].figures().sessions_refused, 1);
+    assert_eq!(server.shards[0].stats().sessions_refused, 1);
     server.call(all[1], &Request::CloseSession);
     assert_ne!(server.connect(0, 0, [0; 16]).1, 0);
 }

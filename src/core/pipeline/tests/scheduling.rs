@@ -48,7 +48,7 @@ fn reads_behind_a_write_are_charged_for_its_data() {
     requests.insert(0, set_large("/a", &LARGE));
     send_all(&mut server, one, &requests);
     commit_unread(&mut server);
-    let queued = server.shards[0].figures().queued_bytes as usize;
+    let queued = server.shards[0].stats().queued_bytes as usize;
     assert!(queued < OUTPUT_BYTES_MAX + 2 * LARGE.len(), "{queued} bytes for 500 requests of 30");
     server.settle();
     let frames = server.frames(one);
@@ -69,7 +69,7 @@ fn reads_enlarged_by_other_writes_wait_or_are_closed() {
         server.prepare();
         send_all(&mut server, one, &requests);
         commit_unread(&mut server);
-        let queued = server.shards[0].figures().queued_bytes as usize;
+        let queued = server.shards[0].stats().queued_bytes as usize;
         assert!(queued < 5 * OUTPUT_BYTES_MAX, "{queued} bytes, although a write follows: {is_followed}");
         server.settle();
         assert_eq!((server.is_closed(one), server.frames(one).len() == requests.len()), (closed, !closed));
@@ -85,7 +85,7 @@ fn a_client_over_its_budget_waits_for_the_next_iteration() {
     server.shards[0].begin_turn(1000);
     greedy.iter().for_each(|client| send_all(&mut server, *client, &[get("/large", false)]));
     let served = TURN_WORK_MAX as usize / 1_000_000;
-    assert_eq!(server.shards[0].figures().queued_bytes as usize / 1_000_000, served);
+    assert_eq!(server.shards[0].stats().queued_bytes as usize / 1_000_000, served);
     assert!(server.shards[0].is_stalled());
     send_all(&mut server, one, &[get("/none", false)]);
     let small = server.shards[0].take_output(one.conn);
@@ -112,9 +112,9 @@ fn expensive_writes_delay_only_each_other() {
         let removal = ExtensionRequest::RemoveRecursive { path: format!("/t{tree}").into(), nodes_max: 100_000 };
         send_all(&mut server, *client, &[Request::Extension(removal)]);
     }
-    assert_eq!(server.shards[0].figures().outstanding, 1, "the others wait");
+    assert_eq!(server.shards[0].stats().outstanding, 1, "the others wait");
     send_all(&mut server, one, &[create("/small")]);
-    assert_eq!(server.shards[0].figures().outstanding, 2);
+    assert_eq!(server.shards[0].stats().outstanding, 2);
     (0..3).for_each(|_| server.wait(100));
     assert!(clients.iter().all(|client| server.frames(*client)[0].0.err == Code::OK));
     assert_eq!(server.shards[1].state().node_count(), 5);
@@ -158,7 +158,7 @@ fn passwords_of_the_super_user_are_tried_once_per_second() {
     assert_eq!(server.frames(one).len() + server.frames(two).len(), 1, "one at a time");
     wait(&mut server);
     assert_eq!(server.frames(one).len() + server.frames(two).len(), 1);
-    assert_eq!(server.shards[0].figures().auth_failures, 2);
+    assert_eq!(server.shards[0].stats().auth_failures, 2);
 }
 
 #[test]

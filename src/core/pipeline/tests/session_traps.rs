@@ -182,7 +182,7 @@ fn handshakes_in_the_pipeline_are_limited() {
     let known: Vec<i64> = (0..300).map(|_| server.connect(0, 0, [0; 16]).1).collect();
     let back: Vec<SoloClient> = known.iter().map(|session| start_handshake(&mut server, *session)).collect();
     server.act();
-    assert_eq!(server.shards[0].figures().outstanding, 64);
+    assert_eq!(server.shards[0].stats().outstanding, 64);
     server.settle();
     let mut answered = |client| ConnectResponse::decode(&server.take_received(client)[4..]).unwrap().session;
     assert!(back.into_iter().map(&mut answered).eq(known));
@@ -195,7 +195,7 @@ fn resumed_sessions_have_priority_over_new_ones() {
     let back: Vec<SoloClient> = known.iter().map(|session| start_handshake(&mut server, *session)).collect();
     let new = start_handshake(&mut server, 0);
     server.act();
-    assert_eq!(server.shards[0].figures().outstanding, 50, "the new one waits");
+    assert_eq!(server.shards[0].stats().outstanding, 50, "the new one waits");
     server.settle();
     let mut answered = |client| ConnectResponse::decode(&server.take_received(client)[4..]).unwrap().session;
     assert!(back.into_iter().map(&mut answered).eq(known));

@@ -286,11 +286,11 @@ fn a_client_of_another_ensemble_is_closed_without_a_response() {
     let ask = |name: &'static [u8]| Request::Auth { scheme: "ensemble".into(), credentials: Some(name) };
     assert_eq!((server.err(client, &ask(b"here")), server.err(client, &ask(b""))), (Code::OK, Code::OK));
     assert_eq!(server.err(client, &ask(b"here")), Code::OK);
-    assert_eq!(server.shards[0].figures().ensemble_auth.fail, 0);
+    assert_eq!(server.shards[0].stats().ensemble_auth.fail, 0);
     server.send(client, 1, &ask(b"there"));
     server.settle();
     assert!(server.frames(client).is_empty() && server.is_closed(client));
-    assert_eq!(server.shards[0].figures().ensemble_auth, crate::shard::EnsembleAuthCounts { success: 2, fail: 1, skip: 1 });
+    assert_eq!(server.shards[0].stats().ensemble_auth, crate::shard::EnsembleAuthCounts { success: 2, fail: 1, skip: 1 });
 }
 
 #[test]

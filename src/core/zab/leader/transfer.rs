@@ -54,7 +54,7 @@ impl Zab {
         if leader.successor.is_some() {
             return leader.successor;
         }
-        let could = |(id, learner): &(&u16, &Learner)| learner.could_lead() && self.voters.is_voter(**id) && self.hears(**id);
+        let could = |(id, learner): &(&u16, &Learner)| learner.could_lead() && self.voters.is_voter(**id) && self.is_responsive(**id);
         leader.learners.iter().filter(could).map(|(id, learner)| (learner.acked, *id)).max().map(|(_, id)| id)
     }
 

@@ -20,7 +20,7 @@ fn a_dead_leader_is_replaced_within_two_heartbeats_in_any_detection_order() {
         net.wait(10 * (phase / 4));
         miss(&mut net, others[1], old);
         net.wait(100);
-        let leads = |id: &u16| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { epoch: later, .. } if later == epoch + 1);
+        let leads = |id: &u16| matches!(net.servers[id].zab.role_status(), RoleStatus::Leading { epoch: later, .. } if later == epoch + 1);
         assert!(others.iter().any(leads), "phase {phase}: {others:?}");
     }
 }
@@ -36,7 +36,7 @@ fn survivors_that_connect_late_do_not_split_the_vote() {
     let now_ms = net.now_ms;
     [(a, b), (b, a)].into_iter().for_each(|(one, other)| net.zab(one).peer_up(other, version::NEWEST, now_ms));
     net.settle();
-    assert_eq!(net.zab(b).standing(), RoleStatus::Leading { epoch: epoch + 1, established: true });
+    assert_eq!(net.zab(b).role_status(), RoleStatus::Leading { epoch: epoch + 1, established: true });
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_pre_vote_starts_as_soon_as_the_pending_write_is_durable() {
     net.cut = BTreeSet::from([old]);
     others.iter().for_each(|id| miss(&mut net, *id, old));
     net.wait(60);
-    let leads = |net: &ZabTestNet| others.iter().any(|id| matches!(net.servers[id].zab.standing(), RoleStatus::Leading { .. }));
+    let leads = |net: &ZabTestNet| others.iter().any(|id| matches!(net.servers[id].zab.role_status(), RoleStatus::Leading { .. }));
     assert!(!leads(&net), "a server reports only durable state");
     net.stuck.clear();
     net.settle();
@@ -91,6 +91,6 @@ fn a_follower_grants_a_pre_vote_once_it_suspects_the_leader() {
     assert!(ask(heard_ms + 200));
     let behind = LogPosition::default();
     net.zab(two).receive(one, PeerMessage::PreVote { round: 1, last: behind, members: Zxid::ZERO, ended: 0 }, heard_ms + 210);
-    assert_eq!(net.zab(two).standing(), RoleStatus::Looking, "the requester's log is shorter, so this server campaigns");
+    assert_eq!(net.zab(two).role_status(), RoleStatus::Looking, "the requester's log is shorter, so this server campaigns");
     assert!(net.zab(two).deadline_ms() <= heard_ms + 210);
 }

@@ -71,7 +71,7 @@ fn an_observer_leaves_a_silent_server_and_keeps_its_leader() {
     assert!(next != source && next != 0);
     net.writes_reach_all(leader, Zxid::new(epoch, 1));
     assert!(!net.servers[&6].changes.contains(&RoleChange::Lost));
-    assert_eq!(net.zab(6).standing(), RoleStatus::Following { leader, serving: true });
+    assert_eq!(net.zab(6).role_status(), RoleStatus::Following { leader, serving: true });
 }
 
 #[test]

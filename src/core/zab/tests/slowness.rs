@@ -4,7 +4,7 @@ use super::*;
 use crate::zab::transitions::Cause;
 
 fn follows(net: &mut ZabTestNet, server: u16, leader: u16) -> bool {
-    net.zab(server).standing() == RoleStatus::Following { leader, serving: true }
+    net.zab(server).role_status() == RoleStatus::Following { leader, serving: true }
 }
 
 #[test]

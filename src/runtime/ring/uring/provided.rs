@@ -63,7 +63,7 @@ impl ProvidedBuffers {
     fn offer(&mut self, more: u16) {
         for _ in 0..more.min(self.count - self.offered) {
             let unused = self.filled(self.offered, 0);
-            self.give_back(unused);
+            self.recycle(unused);
             self.offered += 1;
         }
     }
@@ -94,7 +94,7 @@ impl ProvidedBuffers {
     }
 
     /// Queues the buffer for the kernel; `publish` hands over all that are queued.
-    pub fn give_back(&mut self, data: ReceivedBuffer) {
+    pub fn recycle(&mut self, data: ReceivedBuffer) {
         let address = self.data.addr().get() + usize::from(data.buffer) * self.buffer_bytes as usize;
         let at = usize::from(self.tail & (self.count - 1));
         // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail
