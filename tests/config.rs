@@ -244,7 +244,6 @@ fn mistakes_in_a_zoo_cfg() {
         ("dataDir=/d\ntickTime=2s\n", "zoo.cfg:2: tickTime: bad value \"2s\", allowed: 1 to 600000"),
         ("dataDir=/d\nreconfigEnabled=maybe\n", "zoo.cfg:2: reconfigEnabled: bad value \"maybe\", allowed: true or false"),
         ("dataDir=\n", "zoo.cfg:1: dataDir: bad value \"\", allowed: a path"),
-        ("dataDir=/d\njute.maxbuffer=99999999\n", "zoo.cfg:2: jute.maxbuffer: bad value \"99999999\", allowed: 1024 to 68157440"),
         ("dataDir=/d\nautopurge.snapRetainCount=1\n", "zoo.cfg:2: autopurge.snapRetainCount: bad value \"1\", allowed: 3 to 1000"),
         (
             "dataDir=/d\nDigestAuthenticationProvider.digestAlg=CRC\n",

@@ -69,6 +69,7 @@ fn what_zookeeper_tolerates_is_a_warning_unless_strict() {
         ("autopurge.snapRetainCount=1", "allowed: 3 to 1000 (using 3)", "snapshots_retained = 3"),
         ("autopurge.snapRetainCount=5000", "(using 1000)", "snapshots_retained = 1000"),
         ("snapCount=1", "(using 2)", "snapshot_txns = 2\n"),
+        ("jute.maxbuffer=104857600", "(using 68157440)", "frame_bytes_max = 68157440"),
         ("jute.maxbuffer=4M", "(using the default)", "frame_bytes_max = 1048575"),
         ("DigestAuthenticationProvider.superDigest=", "(using the default)", "# super_digest is not set"),
         ("4lw.commands.whitelist=ruok, reqs ,mntr", "bad value \"reqs\"", "four_letter_words = \"mntr, ruok\""),
@@ -150,8 +151,9 @@ fn a_script_is_not_run_and_its_unknown_parts_are_reported() {
     for script in [
         "JVMFLAGS=\"-Dzookeeper.skipACL=$(touch DIR/ran; echo yes)\"",
         "V=`touch DIR/ran`\nJVMFLAGS=-Dzookeeper.skipACL=$V",
-        "if [ -f /x ]; then\n  export JVMFLAGS=-Dzookeeper.skipACL=yes\nfi",
-        "JVMFLAGS=-Dzookeeper.skipACL=yes\n[ -f /x ] && JVMFLAGS=",
+        "if grep -q a /x; then\n  export JVMFLAGS=-Dzookeeper.skipACL=yes\nfi",
+        "JVMFLAGS=-Dzookeeper.skipACL=yes\n[ $(id -u) = 0 ] && JVMFLAGS=",
+        "grep -q a /x && return\nJVMFLAGS=-Dzookeeper.skipACL=yes",
         "f() {\n  JVMFLAGS=-Dzookeeper.skipACL=yes\n}",
         "case $X in\n a) JVMFLAGS=-Dzookeeper.skipACL=yes ;;\nesac",
         "cat <<EOF\nJVMFLAGS=-Dzookeeper.skipACL=yes\nEOF",
@@ -167,6 +169,40 @@ fn a_script_is_not_run_and_its_unknown_parts_are_reported() {
     assert_warns(&with("JVMFLAGS=$(cat flags)", "").unwrap(), "java.env:1: ignoring the part of JVMFLAGS");
     assert_fails(with("\nJVMFLAGS=\"-Xmx1g", ""), "java.env:2: unterminated quote");
     assert!(!dir.0.path().join("ran").exists());
+}
+
+#[test]
+fn a_script_sets_what_the_shell_would_set() {
+    let dir = ConfigDir::new();
+    dir.write("more.env", "JVMFLAGS=-Dzookeeper.snapCount=7");
+    for script in [
+        "eval \"JVMFLAGS='-Xmx1g SET'\"",
+        "JVMFLAGS=$'SET'",
+        ": ${JVMFLAGS:=SET}",
+        ". DIR/more.env",
+        "[ -f $ZOOCFGDIR/more.env ] && source $ZOOCFGDIR/more.env",
+        "JVMFLAGS=SET\n[ -f DIR/missing ] && JVMFLAGS=",
+        "[ -d DIR/missing ] ||\n  JVMFLAGS=SET",
+        "if [ -z \"$JVMFLAGS\" ]; then\n  export JVMFLAGS=SET\nfi",
+        "if [ \"x$JVMFLAGS\" != x ]; then JVMFLAGS=a; elif [[ -n '' ]]; then JVMFLAGS=b; else JVMFLAGS=SET; fi",
+        "JVMFLAGS=SET\n[ a = b ] && if [ a = b ]; then JVMFLAGS=a; else JVMFLAGS=b; fi",
+        "JVMFLAGS=SET\nif [ ! -e DIR/missing ]; then return; fi\nJVMFLAGS=",
+    ] {
+        let loaded = dir.write("java.env", &script.replace("SET", "-Dzookeeper.snapCount=7")).zoo("", &[]).unwrap();
+        assert_eq!((loaded.config.data.snapshot_txns, loaded.warnings), (7, vec![]), "{script}");
+        let mut bash = std::process::Command::new("bash");
+        bash.args(["-c", ". $ZOOCFGDIR/java.env; echo $JVMFLAGS"]).env("ZOOCFGDIR", dir.0.path()).env_remove("JVMFLAGS");
+        assert!(bash.output().unwrap().stdout.ends_with(b"-Dzookeeper.snapCount=7\n"), "{script}");
+    }
+    assert_warns(&dir.write("java.env", ". DIR/java.env").zoo("", &[]).unwrap(), "java.env:1: ignoring this command");
+}
+
+#[test]
+fn a_prefixed_line_neither_turns_acls_off_nor_overrides_a_plain_line() {
+    let loaded = ConfigDir::new().zoo("zookeeper.skipACL=yes", &[]).unwrap();
+    assert!(!loaded.config.features.skip_acl);
+    assert_warns(&loaded, "zookeeper.skipACL: no effect, as in ZooKeeper");
+    assert_eq!(ConfigDir::new().zoo("clientPort=5\nzookeeper.clientPort=6", &[]).unwrap().config.client.port, 5);
 }
 
 /// The expected values are those of Java 17's `ConfigFile`.

@@ -110,7 +110,7 @@ impl Member {
         }
         let MemberAddress { host, peer_port, election_port } = places.remove(0);
         let mut server = Member { election_port, observer, others: places, ..Member::new(id, host, peer_port) };
-        if let Some(client) = client {
+        if let Some(client) = client.filter(|client| !client.is_empty()) {
             // Ignore the optional TLS address that follows.
             let plain = client.split(';').next().unwrap_or(client).trim();
             let (address, port) = plain.rsplit_once(':').map_or((None, plain), |(a, p)| (Some(a), p));

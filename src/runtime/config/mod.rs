@@ -20,6 +20,7 @@ mod secret;
 mod sections;
 mod setting;
 mod settings;
+mod shell_flow;
 mod shell_script;
 mod spelling;
 mod system_properties;

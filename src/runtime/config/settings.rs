@@ -663,7 +663,8 @@ pub static SETTINGS: &[Setting] = &[
         "JAAS file with the SASL (DIGEST-MD5) users, or with the server's Kerberos principal and keytab. ZooKeeper takes the same file as a JVM system property.",
         "a path",
         |c, text| {
-            c.sasl.jaas_file = parse_path(strip_file_scheme(text));
+            // In Java, a leading `=` makes this the only JAAS file.
+            c.sasl.jaas_file = parse_path(strip_file_scheme(text.strip_prefix('=').unwrap_or(text)));
             c.sasl.jaas_file.is_some() || text.is_empty()
         },
         |c| c.sasl.jaas_file.as_ref().map(|path| path.display().to_string()),

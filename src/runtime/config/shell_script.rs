@@ -1,16 +1,18 @@
 //! Works out the variables that a shell script such as `java.env` sets, without running it.
 //!
-//! Assignments, quoting and variable expansion are evaluated. A value that depends on anything else, such as a command substitution or
-//! a condition, contains [`UNKNOWN`] in each affected word.
+//! Assignments, quoting, variable expansion, `eval`, sourced files and simple tests are evaluated. A value that depends on anything else,
+//! such as a command's output or exit status, contains [`UNKNOWN`] in each affected word.
 
 use super::error::{ConfigError, ConfigLocation};
+use super::shell_flow::{ControlFlow, Separator, Truth, UNKNOWN};
+use super::text_file::read;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
 
-/// Stands for text that only running the script would reveal. No shell variable can contain this character.
-pub(super) const UNKNOWN: char = '\0';
+/// Sourced files and `eval` commands beyond this number are ignored, which ends any recursion.
+const NESTED_SCRIPTS_MAX: usize = 64;
 
 /// Commands whose arguments are assignments.
 const DECLARATIONS: [&str; 4] = ["export", "declare", "typeset", "readonly"];
@@ -20,11 +22,14 @@ pub(super) struct ShellVariables {
     values: BTreeMap<String, String>,
     /// The assignment in which each word of a value first appeared.
     origins: BTreeMap<String, ConfigLocation>,
+    /// Ignored commands that may be meant to set JVM options.
+    skipped: Vec<ConfigLocation>,
+    nested_scripts: usize,
 }
 
 impl ShellVariables {
     pub(super) fn new(values: BTreeMap<String, String>) -> ShellVariables {
-        ShellVariables { values, origins: BTreeMap::new() }
+        ShellVariables { values, origins: BTreeMap::new(), skipped: Vec::new(), nested_scripts: 0 }
     }
 
     /// Returns the value of a variable, which is empty if the variable is not set.
@@ -39,42 +44,34 @@ impl ShellVariables {
 
     /// Applies the assignments of a script. Returns the locations of other commands that may be meant to set JVM options.
     pub(super) fn evaluate(&mut self, text: &str, file: &Path) -> Result<Vec<ConfigLocation>, ConfigError> {
-        let text = text.replace("\r\n", "\n");
-        let mut lexer = ShellLexer { chars: text.chars().peekable(), line: 1 };
-        let mut skipped = Vec::new();
-        // The number of enclosing constructs that may keep a command from running.
-        let mut depth = 0_usize;
-        let mut follows_test = false;
-        while lexer.chars.peek().is_some() {
-            let place = ConfigLocation::line(file, lexer.line);
-            let unterminated = || ConfigError::Syntax { place: place.clone(), what: "unterminated quote or substitution".into() };
-            let (words, separator) = lexer.command(self).ok_or_else(unterminated)?;
-            let mut words = &words[..];
-            while let [keyword, rest @ ..] = words {
-                match keyword.as_str() {
-                    "if" | "case" | "for" | "while" | "until" | "{" => depth += 1,
-                    "fi" | "esac" | "done" | "}" => depth = depth.saturating_sub(1),
-                    "then" | "else" | "elif" | "do" => {}
-                    "function" if rest.last().is_some_and(|word| word == "{") => depth += 1,
-                    // The rest of the script may be skipped.
-                    "return" | "exit" => depth += 1,
-                    _ => break,
-                }
-                words = rest;
-            }
-            // The lines of a here-document look like commands.
-            depth += usize::from(words.iter().any(|word| word.starts_with("<<")));
-            if !self.run(words, depth > 0 || follows_test, &place) {
-                skipped.push(place);
-            }
-            follows_test = matches!(separator, '&' | '|' | '(') || follows_test && words.is_empty();
-        }
-        Ok(skipped)
+        self.run_script(text, file, 1, Truth::Yes)?;
+        Ok(std::mem::take(&mut self.skipped))
     }
 
-    /// Applies one simple command. Returns false if it ignores something that may set JVM options.
-    fn run(&mut self, words: &[String], is_conditional: bool, place: &ConfigLocation) -> bool {
-        let Some((command, arguments)) = words.split_first() else { return true };
+    /// Evaluates `text`, which starts at `line` of `file`. `runs`: whether the shell reaches it.
+    fn run_script(&mut self, text: &str, file: &Path, line: usize, runs: Truth) -> Result<(), ConfigError> {
+        let text = text.replace("\r\n", "\n");
+        let mut lexer = ShellLexer { chars: text.chars().peekable(), line, defaults: Vec::new() };
+        let mut flow = ControlFlow::new(runs);
+        while lexer.chars.peek().is_some() {
+            let (line, place) = (lexer.line, ConfigLocation::line(file, lexer.line));
+            let unterminated = || ConfigError::Syntax { place: place.clone(), what: "unterminated quote or substitution".into() };
+            let (words, separator) = lexer.command(self).ok_or_else(unterminated)?;
+            let words = flow.enter(&words);
+            let (runs, defaults) = (flow.runs(), std::mem::take(&mut lexer.defaults));
+            if runs != Truth::No {
+                defaults.into_iter().for_each(|(name, value)| self.assign(&name, value, runs == Truth::Maybe, &place));
+                self.run(words, runs, file, line)?;
+            }
+            flow.leave(words, separator);
+        }
+        Ok(())
+    }
+
+    /// Applies one simple command.
+    fn run(&mut self, words: &[String], runs: Truth, file: &Path, line: usize) -> Result<(), ConfigError> {
+        let Some((command, arguments)) = words.split_first() else { return Ok(()) };
+        let (place, is_conditional) = (ConfigLocation::line(file, line), runs == Truth::Maybe);
         let assignments = if DECLARATIONS.contains(&command.as_str()) {
             arguments
         } else if words.iter().all(|word| assignment(word).is_some()) {
@@ -84,12 +81,26 @@ impl ShellVariables {
         };
         for (name, value, appends) in assignments.iter().filter_map(|word| assignment(word)) {
             let value = if appends { format!("{}{value}", self.get(name)) } else { value.to_owned() };
-            self.assign(name, value, is_conditional, place);
+            self.assign(name, value, is_conditional, &place);
         }
-        if command == "unset" {
-            arguments.iter().for_each(|name| self.assign(name, String::new(), is_conditional, place));
+        let nested = match (command.as_str(), arguments) {
+            ("unset", names) => {
+                names.iter().for_each(|name| self.assign(name, String::new(), is_conditional, &place));
+                return Ok(());
+            }
+            ("eval", _) => Some((arguments.join(" "), file, line)),
+            ("." | "source", [script, ..]) => read(Path::new(script)).ok().map(|text| (text, Path::new(script), 1)),
+            _ if command == ":" || !arguments.iter().any(|word| word.starts_with("-D")) => return Ok(()),
+            _ => None,
+        };
+        match nested.filter(|_| self.nested_scripts < NESTED_SCRIPTS_MAX) {
+            Some((text, file, line)) => {
+                self.nested_scripts += 1;
+                self.run_script(&text, file, line, runs)?;
+            }
+            None => self.skipped.push(place),
         }
-        command != "." && command != "source" && !arguments.iter().any(|word| word.starts_with("-D"))
+        Ok(())
     }
 
     fn assign(&mut self, name: &str, mut value: String, is_conditional: bool, place: &ConfigLocation) {
@@ -126,6 +137,8 @@ fn is_name_char(c: char) -> bool {
 struct ShellLexer<'a> {
     chars: Peekable<Chars<'a>>,
     line: usize,
+    /// The variables that `${NAME:=VALUE}` has assigned.
+    defaults: Vec<(String, String)>,
 }
 
 impl ShellLexer<'_> {
@@ -133,14 +146,20 @@ impl ShellLexer<'_> {
         self.chars.next().inspect(|&c| self.line += usize::from(c == '\n'))
     }
 
-    /// Returns the expanded words of the next simple command, and the character that ends it.
-    fn command(&mut self, variables: &ShellVariables) -> Option<(Vec<String>, char)> {
+    /// Returns the expanded words of the next simple command, and the separator that ends it.
+    fn command(&mut self, variables: &ShellVariables) -> Option<(Vec<String>, Separator)> {
         let mut words = Vec::new();
         let mut word: Option<String> = None;
         loop {
             match self.next().unwrap_or('\n') {
                 separator @ ('\n' | ';' | '&' | '|' | '(' | ')') => {
                     words.extend(word);
+                    let separator = match separator {
+                        '&' if self.chars.next_if_eq(&'&').is_some() => Separator::And,
+                        '|' if self.chars.next_if_eq(&'|').is_some() => Separator::Or,
+                        '&' | '|' | '(' => Separator::Subshell,
+                        _ => Separator::Sequence,
+                    };
                     return Some((words, separator));
                 }
                 ' ' | '\t' => words.extend(word.take()),
@@ -152,7 +171,16 @@ impl ShellLexer<'_> {
                 }
                 '\'' => *word.get_or_insert_default() += &self.until('\'')?,
                 '"' => *word.get_or_insert_default() += &self.expand_until('"', variables)?,
-                c => self.expand(c, variables, word.get_or_insert_default())?,
+                // The quote follows. Its escape sequences are left as they are.
+                '$' if self.chars.peek() == Some(&'\'') => {}
+                c => {
+                    let mut text = String::new();
+                    self.expand(c, variables, &mut text)?;
+                    // An empty expansion without quotes is no word.
+                    if !text.is_empty() {
+                        *word.get_or_insert_default() += &text;
+                    }
+                }
             }
         }
     }
@@ -198,11 +226,16 @@ impl ShellLexer<'_> {
             }
             ('$', Some('{')) => {
                 self.next();
-                let value = variables.get(&self.name());
+                let name = self.name();
+                let value = variables.get(&name);
                 let operation = self.expand_until('}', variables)?;
                 match operation.strip_prefix(':').unwrap_or(&operation).split_at_checked(1) {
                     _ if operation.is_empty() => *out += value,
-                    Some(("-" | "=", default)) if value.is_empty() => *out += default,
+                    Some(("-", default)) if value.is_empty() => *out += default,
+                    Some(("=", default)) if value.is_empty() => {
+                        *out += default;
+                        self.defaults.push((name, default.into()));
+                    }
                     Some(("-" | "=" | "?", _)) => *out += value,
                     Some(("+", alternative)) => *out += if value.is_empty() { "" } else { alternative },
                     _ => *out += &format!("{}{UNKNOWN}", either("", value)),

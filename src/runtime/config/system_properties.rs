@@ -4,14 +4,27 @@
 use super::builder::ConfigBuilder;
 use super::error::{ConfigError, ConfigLocation};
 use super::secret::Password;
-use super::shell_script::{ShellVariables, UNKNOWN};
+use super::shell_flow::UNKNOWN;
+use super::shell_script::ShellVariables;
 use super::text_file::read;
 use super::zoo::{Property, PropertySource};
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Environment variables with JVM options, in increasing order of precedence.
-const VARIABLES: [&str; 6] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "KAFKA_OPTS", "SERVER_JVMFLAGS", "JVMFLAGS", "_JAVA_OPTIONS"];
+const VARIABLES: [&str; 11] = [
+    "JAVA_TOOL_OPTIONS",
+    "JDK_JAVA_OPTIONS",
+    "KAFKA_HEAP_OPTS",
+    "KAFKA_JVM_PERFORMANCE_OPTS",
+    "KAFKA_JMX_OPTS",
+    "KAFKA_LOG4J_OPTS",
+    "KAFKA_OPTS",
+    "EXTRA_ARGS",
+    "SERVER_JVMFLAGS",
+    "JVMFLAGS",
+    "_JAVA_OPTIONS",
+];
 
 /// Scripts that `zkServer.sh` runs from the directory of the zoo.cfg, in order.
 const SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
@@ -21,7 +34,11 @@ pub(super) fn from_environment(script_dir: Option<&Path>, builder: &mut ConfigBu
     let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     let mut values: BTreeMap<String, String> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
     if let Some(dir) = script_dir {
-        values.entry("ZOOCFGDIR".into()).or_insert_with(|| Path::new(".").join(dir).display().to_string());
+        // zkEnv.sh defines these. The values are those of ZooKeeper's tarball, where `conf` is beside `bin`.
+        let dir = Path::new(".").join(dir);
+        for (name, path) in [("ZOOBINDIR", dir.join("../bin")), ("ZOOKEEPER_PREFIX", dir.join("..")), ("ZOOCFGDIR", dir)] {
+            values.entry(name.into()).or_insert_with(|| path.display().to_string());
+        }
     }
     let mut variables = ShellVariables::new(values);
     for script in script_dir.iter().flat_map(|dir| SCRIPTS.map(|name| dir.join(name))).filter(|script| script.exists()) {

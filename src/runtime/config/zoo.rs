@@ -43,7 +43,7 @@ pub(super) enum PropertySource {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
     Unevaluated,
-    /// A line that ZooKeeper ignores, because it knows the key only as a system property.
+    /// A line that ZooKeeper ignores, because it has the prefix or its key is only a system property.
     IgnoredLine,
     SystemProperty,
     Line,
@@ -65,7 +65,7 @@ impl Property {
     /// Returns `None` for a JVM option that is no setting.
     fn precedence(&self) -> Option<Precedence> {
         Some(match self.source {
-            PropertySource::File if self.is_system_property() => Precedence::IgnoredLine,
+            PropertySource::File if self.is_system_property() || self.key.starts_with(PREFIX) => Precedence::IgnoredLine,
             PropertySource::File => Precedence::Line,
             PropertySource::CommandLine if !self.is_system_property() => Precedence::Flag,
             _ if !self.is_system_property() => return None,
@@ -176,6 +176,10 @@ pub(super) fn apply(properties: &[Property], builder: &mut ConfigBuilder) -> Res
 fn apply_one<'p>(property: &'p Property, deferred: &mut DeferredKeys<'p>, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
     let (key, place) = (property.name(), &property.place);
     let Some(value) = zoo_values::normalize(key, property.value.trim(), &property.key, place, builder)? else { return Ok(()) };
+    if key == "skipACL" && value == "true" && property.precedence() == Some(Precedence::IgnoredLine) {
+        builder.warn(format!("{place}: {}: no effect, as in ZooKeeper; remove the prefix to turn ACLs off", property.key));
+        return Ok(());
+    }
     if let Some(why) = known::unsupported_protection(key, &value) {
         let what = format!("{} asks for protection that would be missing: {why}", property.key);
         return Err(ConfigError::Refused { place: place.clone(), what });

@@ -16,7 +16,7 @@ enum BooleanSyntax {
     Strict,
     /// `Boolean.parseBoolean` and `Boolean.getBoolean`: `true` in any case. Other values mean false.
     Lenient,
-    /// Lenient in ZooKeeper, where a typo disables the protection. Here only `false` and the empty value do; others are errors.
+    /// Lenient in ZooKeeper, where a typo disables the protection. Here only `false`, `no` and the empty value do; others are errors.
     Protective,
     /// `String.equals`: exactly this word. Other values mean false.
     Only(&'static str),
@@ -85,11 +85,13 @@ const INTEGER_PROPERTIES: [&str; 11] = [
 ];
 
 /// Keys for which ZooKeeper accepts numbers outside the setting's range, and the nearest valid number has the same purpose.
-const CLAMPED_KEYS: [&str; 10] = [
+const CLAMPED_KEYS: [&str; 12] = [
+    "admin.idleTimeout",
     "autopurge.snapRetainCount",
     "clientPortListenBacklog",
     "globalOutstandingLimit",
     "initLimit",
+    "jute.maxbuffer",
     "maxClientCnxns",
     "maxCnxns",
     "nio.sessionlessCnxnTimeout",
@@ -107,7 +109,7 @@ impl BooleanSyntax {
         Some(match self {
             BooleanSyntax::Strict | BooleanSyntax::Lenient | BooleanSyntax::Protective if is("true") => (true, None),
             BooleanSyntax::Strict | BooleanSyntax::Protective if is("false") => (false, None),
-            BooleanSyntax::Protective if value.is_empty() => (false, None),
+            BooleanSyntax::Protective if value.is_empty() || looks_off => (false, None),
             BooleanSyntax::Strict | BooleanSyntax::Protective => return None,
             BooleanSyntax::Lenient => off("true"),
             BooleanSyntax::Only(word) if value == word => (true, None),
