@@ -68,6 +68,8 @@ pub struct CommandOutput {
     pub terminal: bool,
     /// True in the shell, where the session outlives the command.
     pub shell: bool,
+    /// Use zkCli's format where scripts parse it, and ask for no confirmation.
+    pub(crate) zkcli: bool,
     /// Set by Ctrl-C; makes further writes fail.
     pub stop: Arc<AtomicBool>,
 }
@@ -93,7 +95,7 @@ impl CommandOutput {
     pub fn new(json: bool, shell: bool) -> CommandOutput {
         let stdout = io::stdout();
         let terminal = stdout.is_terminal();
-        CommandOutput { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, stop: Arc::default() }
+        CommandOutput { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, zkcli: false, stop: Arc::default() }
     }
 
     fn write_unescaped(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -162,6 +164,9 @@ impl CommandOutput {
 
     /// Asks the user to confirm an irreversible operation. Without a terminal, fails with a hint to pass `--yes`.
     pub fn confirm(&mut self, what: &str) -> Result<(), CliError> {
+        if self.zkcli {
+            return Ok(());
+        }
         if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
             return Err(CliError::Usage(format!("{what}: use --yes to confirm, or --dry-run to preview")));
         }

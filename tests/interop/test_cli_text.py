@@ -147,3 +147,12 @@ def test_the_shell_splits_words_as_zkcli_does(cli, kazoo, server, base, shell):
     zkcli = f"java -XX:TieredStopAtLevel=1 -cp '{class_path()}' org.apache.zookeeper.ZooKeeperMain -server {server.hosts}"
     cli.start(f"{zkcli if shell == 'zkCli' else 'falconer shell'} < script", stdout=subprocess.DEVNULL).wait(50)
     assert [kazoo.get(f"{base}/{number}")[0].decode() for number in range(len(WORDS))] == list(WORDS.values())
+
+
+def test_a_zkcli_script_continues_after_errors(server, base):
+    lines = [f"create {base}/a 1", f"create {base}/a 2", f"create {base}/b", f"get {base}/a", f"ls {base}", f"ls {base}/a"]
+    for last, code in (("quit", 0), (f"get {base}/missing", 1)):
+        command = [servers.BINARY, "shell", "--zkcli", "--server", server.hosts]
+        done = subprocess.run(command, input="\n".join([*lines, last, ""]), capture_output=True, text=True, timeout=30)
+        assert (done.returncode, done.stdout) == (code, "1\n[a, b]\n[]\n"), done
+        assert "line 2:" in done.stderr and (f"Created {base}/b\n" in done.stderr) == (code == 0)

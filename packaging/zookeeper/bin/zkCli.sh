@@ -21,7 +21,8 @@ while [[ ${1:-} = -* ]]; do
 done
 export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
 
-[[ $# -gt 0 ]] || exec falconer shell "${options[@]}"
+[[ $# -gt 0 ]] || exec falconer shell --zkcli "${options[@]}"
+[[ $1 != quit ]] || exec falconer shell "${options[@]}" <<<"ls /" >/dev/null
 
 # Scripts parse the output of these commands, so it has ZooKeeper's form.
 command=(falconer "$1" "${options[@]}" "${@:2}")

@@ -6,10 +6,12 @@ use crate::input::DataInput;
 use crate::parents::create_parents;
 use crate::path;
 use clap::Args;
+use falconer_runtime::logging::Escaped;
 use falconer_wire::acl_text as acl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::request::{self, AclList, OPEN_ACL, Request};
+use std::io::Write;
 
 /// Create a node and print its path.
 #[derive(Args, Debug)]
@@ -72,6 +74,7 @@ impl RunCommand for CreateArgs {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
                 Err(CliError::NoParent { parent: parent.into(), path: path.into() })
             }
+            Ok(created) if out.zkcli && !out.json => Ok(writeln!(std::io::stderr(), "Created {}", Escaped(&created))?),
             created => out.path(&created?),
         }
     }

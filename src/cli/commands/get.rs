@@ -48,7 +48,7 @@ impl GetArgs {
         match (self.base64, self.hex) {
             (true, _) => writeln!(out, "{}", STANDARD.encode(data))?,
             (_, true) => out.lines(hex_lines(data))?,
-            _ if self.stat => out.data_line(data)?,
+            _ if self.stat || out.zkcli => out.data_line(data)?,
             _ => out.data(data)?,
         }
         if self.stat { out.stat(path, &stat) } else { Ok(()) }

@@ -52,10 +52,19 @@ impl Ls {
             writeln!(out, "{path}:")?;
         }
         let page_names = self.page.or_else(|| (own.num_children >= LARGE && to.has_pages()).then_some(SERVER_LIMIT));
+        let mut separator = "";
+        let is_bracketed = out.zkcli && !out.json;
+        if is_bracketed {
+            write!(out, "[")?;
+        }
         let own = each_child(to, path, page_names, self.watch, |name| match out.json {
             true => out.path(&path::child(path, name)),
+            false if is_bracketed => Ok(write!(out, "{}{name}", std::mem::replace(&mut separator, ", "))?),
             false => Ok(writeln!(out, "{name}")?),
         })?;
+        if is_bracketed {
+            writeln!(out, "]")?;
+        }
         if self.stat { out.stat(path, &own) } else { Ok(()) }
     }
 }

@@ -1,5 +1,5 @@
 //! `falconer shell`: runs commands in one session, with completion and history. When reading from a file or pipe, it stops at the first
-//! error. Client commands share their implementation with the command line.
+//! error, unless it imitates zkCli. Client commands share their implementation with the command line.
 
 mod builtins;
 mod completion;
@@ -36,6 +36,10 @@ use std::sync::{Arc, Mutex};
 pub struct Shell {
     #[command(flatten)]
     to: ConnectOptions,
+    /// Treat a script as zkCli does: continue after errors, ask for no confirmation, exit with the last command's status, and print
+    /// `ls`, `get` and `create` in its format.
+    #[arg(long)]
+    zkcli: bool,
 }
 
 /// Commands available in the shell.
@@ -96,6 +100,7 @@ pub fn run(shell: &Shell) -> Exit {
         print_watches: Arc::new(AtomicBool::new(true)),
         lines: Vec::new(),
     };
+    running.out.zkcli = shell.zkcli && !io::stdin().is_terminal();
     let done = if io::stdin().is_terminal() { running.run_interactive() } else { running.run_script() };
     if let Some(connection) = running.open.take() {
         connection.close();
@@ -111,17 +116,28 @@ pub fn run(shell: &Shell) -> Exit {
 
 impl ShellState {
     fn run_script(&mut self) -> Result<(), CliError> {
+        let mut last = Ok(());
         for (number, line) in io::stdin().lock().lines().enumerate() {
-            match self.execute(&line?) {
+            let line = line?;
+            if line.trim().is_empty() {
+                continue;
+            }
+            if let Err(error) = std::mem::replace(&mut last, Ok(())) {
+                stderr_line!("{error}");
+            }
+            match self.execute(&line) {
                 Ok(ShellFlow::Continue) => {}
                 Ok(ShellFlow::Quit) => break,
                 Err(error) => {
                     stderr_line!("line {}:", number + 1);
-                    return Err(error);
+                    if !self.out.zkcli || error.is_closed_pipe() {
+                        return Err(error);
+                    }
+                    last = Err(error);
                 }
             }
         }
-        Ok(())
+        last
     }
 
     fn run_interactive(&mut self) -> Result<(), CliError> {
