@@ -20,6 +20,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Number of slots kept ready for rotation.
 const READY_SLOTS: usize = 2;
+/// Without a free slot the log waits, so the next segment is zero-filled in steps this many times as large, which need fewer fsyncs.
+const URGENT_PREPARE_FACTOR: u64 = 32;
 /// A snapshot is also due when the log, including frame padding, reaches this multiple of the payload threshold.
 const PADDING_FACTOR: u64 = 8;
 /// A snapshot up to this size may be larger than the log that it makes obsolete.
@@ -433,7 +435,8 @@ impl LogSpace {
         let may = slot < SLOTS_MAX && !(self.segment_refused && now_ms < self.retry_at_ms);
         (few && may).then(|| {
             let (bytes, from) = (self.segment_bytes(), self.prepared);
-            LogJob::PrepareSegment { slot, bytes, from, to: bytes.min(from + self.config.prepare_bytes) }
+            let step = self.config.prepare_bytes.saturating_mul(if self.available() == 0 { URGENT_PREPARE_FACTOR } else { 1 });
+            LogJob::PrepareSegment { slot, bytes, from, to: bytes.min(from.saturating_add(step)) }
         })
     }
 
