@@ -51,9 +51,10 @@ def follow(urls: list[str], path: str, position: str | None) -> Iterator[Event]:
                     yield event
         except urllib.error.HTTPError as error:
             if error.code == 410:
-                rejecting.add(url)
-                if rejecting == set(urls):
+                # Every other server has been tried since, and has rejected the position or is down.
+                if url in rejecting:
                     raise PositionLost(json.load(error)["error"]) from None
+                rejecting.add(url)
             elif error.code not in (429, 503):
                 raise
             failure = str(error)

@@ -13,9 +13,9 @@ from feed_client import Change, PositionLost, follow
 
 
 def amount(change: Change) -> int:
-    """Data that is not a number counts as 0."""
+    """Data that is not a number of up to 15 characters counts as 0. SQLite's integers have 64 bits."""
     try:
-        return int(change.data) if change.kind in ("created", "existing") else 0
+        return int(change.data) if change.kind in ("created", "existing") and len(change.data) <= 15 else 0
     except ValueError:
         return 0
 

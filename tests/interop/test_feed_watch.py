@@ -120,3 +120,27 @@ def test_an_unusable_start_is_an_error_and_keeps_the_checkpoint(server, tmp_path
     assert watch(server.hosts, "/a", "--from", "yesterday").returncode == 2
     assert watch(server.hosts, "/a", "--checkpoint", tmp_path / "absent" / "at").returncode == 1
     assert watch(f"127.0.0.1:{servers.free_port()}", "/a", "--from", "now").returncode == 75
+
+
+def test_changes_during_an_unfinished_snapshot_are_not_missed(server, client, base, tmp_path):
+    create_all(client, f"{base}/a", f"{base}/b")
+    script = 'test "$FALCONER_PATH" = "$0" && exit 7; echo "$FALCONER_EVENT $FALCONER_PATH"'
+
+    def handle(failing, *start):
+        done = watch(server.hosts + base, "-R", "/", *start, "--checkpoint", tmp_path / "at", "--", "sh", "-c", script, failing)
+        assert done.returncode == 7, done
+        return done.stdout.splitlines()
+
+    assert "NodeExisting /b" not in handle("/b", "--from", "snapshot")
+    client.delete(f"{base}/a")
+    create_all(client, f"{base}/c", f"{base}/end")
+    assert handle("/end") == ["NodeExisting /", "NodeExisting /b", "NodeDeleted /a", "NodeCreated /c"]
+
+
+def test_a_checkpoint_inside_a_multi_skips_nothing_of_another_transaction(server, client, base, tmp_path):
+    start = client.exists(base).czxid
+    create_all(client, f"{base}/a", f"{base}/b")
+    words = ("-R", base, "-1", "--checkpoint", tmp_path / "at")
+    record = {"path": base, "recursive": True, "after": hex(start), "done": 1, "of": start}
+    (tmp_path / "at").write_text(json.dumps(record))
+    assert watch(server.hosts, *words).stdout.split()[1:] == ["NodeCreated", f"{base}/a"]

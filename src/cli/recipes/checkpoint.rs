@@ -6,6 +6,7 @@ use crate::error::CliError;
 use crate::private_files;
 use falconer_client::parse_feed_start;
 use falconer_wire::feed::FeedStart;
+use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::fs::{self, File, TryLockError};
@@ -20,8 +21,21 @@ struct Record {
     recursive: bool,
     /// A position or a zxid.
     after: String,
-    /// Number of finished changes in the first transaction that follows `after`.
+    #[serde(default)]
     done: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    of: Option<Zxid>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    in_snapshot: bool,
+}
+
+/// Work at a checkpoint's position that has started but not finished.
+#[derive(Clone, Copy)]
+pub(super) enum Unfinished {
+    /// The snapshot at the position.
+    Snapshot,
+    /// The transaction `of`, whose first `done` changes are finished.
+    Transaction { of: Zxid, done: usize },
 }
 
 pub(super) struct Checkpoint {
@@ -43,23 +57,26 @@ impl Checkpoint {
         Ok(Checkpoint { file: file.into(), path: path.into(), recursive, _lock: lock })
     }
 
-    /// Returns the start of the feed and the number of changes to skip, or `None` if the file does not exist.
-    pub fn load(&self) -> Result<Option<(FeedStart, usize)>, CliError> {
+    /// Returns the start of the feed and the unfinished work, or `None` if the file does not exist.
+    pub fn load(&self) -> Result<Option<(FeedStart, Option<Unfinished>)>, CliError> {
         let text = match fs::read(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| failed(&self.file, error))?,
         };
         let invalid = |why: &dyn Display| CliError::Usage(format!("{} is not a checkpoint file: {why}", self.file.display()));
-        let Record { path, recursive, after, done } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
+        let Record { path, recursive, after, done, of, in_snapshot } = serde_json::from_slice(&text).map_err(|error| invalid(&error))?;
         if path != self.path || recursive != self.recursive {
             let (file, flag) = (self.file.display(), if recursive { "-R " } else { "" });
             return Err(CliError::Usage(format!("{file} is the checkpoint of `watch {flag}{path}`; use another file")));
         }
-        Ok(Some((parse_feed_start(&after).map_err(|why| invalid(&why))?, done)))
+        let unfinished = if in_snapshot { Some(Unfinished::Snapshot) } else { of.map(|of| Unfinished::Transaction { of, done }) };
+        Ok(Some((parse_feed_start(&after).map_err(|why| invalid(&why))?, unfinished)))
     }
 
-    pub fn save(&self, after: &str, done: usize) -> Result<(), CliError> {
-        let record = Record { path: self.path.clone(), recursive: self.recursive, after: after.into(), done };
+    pub fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
+        let (of, done) = if let Some(Unfinished::Transaction { of, done }) = unfinished { (Some(of), done) } else { (None, 0) };
+        let in_snapshot = matches!(unfinished, Some(Unfinished::Snapshot));
+        let record = Record { path: self.path.clone(), recursive: self.recursive, after: after.into(), done, of, in_snapshot };
         self.replace(&record).map_err(|error| failed(&self.file, error))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A change is recorded after it has been handled. A crash in between repeats that one change.
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Unfinished};
 use super::process_tree::{ProcessTree, was_killed};
 use super::supervisor;
 use crate::connection::{ConsumerError, FeedConsumer};
@@ -50,8 +50,37 @@ impl<'a> FeedHandler<'a> {
         Ok(FeedHandler { program, out: CommandOutput::new(json, false), checkpoint, signals, stop_signal: None })
     }
 
-    /// Handles the feed, which begins at `start`, except for its first `skip` changes. Returns the exit code.
-    pub fn run(&mut self, feed: &mut FeedConsumer, start: FeedStart, mut skip: usize, once: bool) -> Result<u8, CliError> {
+    /// Repeats the snapshot at `at`, as far as its nodes are in the new snapshot that `feed` starts with. The feed from `at` then reports
+    /// what has happened to them since. Returns the exit code.
+    pub fn repeat_snapshot(&mut self, feed: &mut FeedConsumer, at: FeedPosition) -> Result<u8, CliError> {
+        loop {
+            self.check_signals()?;
+            let event = feed.recv_timeout(SIGNAL_INTERVAL).map_err(|error| feed_error(error, true))?;
+            if let Some(FeedEvent::Snapshot { mut nodes, .. }) = event {
+                nodes.retain(|node| node.stat.is_some_and(|stat| stat.czxid <= at.zxid.into()));
+                return self.handle_snapshot(&nodes, at);
+            }
+        }
+    }
+
+    fn handle_snapshot(&mut self, nodes: &[NodeUpdate], at: FeedPosition) -> Result<u8, CliError> {
+        self.save(&at.to_string(), Some(Unfinished::Snapshot))?;
+        for node in nodes {
+            if let code @ 1.. = self.handle(node, at, None)? {
+                return Ok(code);
+            }
+        }
+        self.save(&at.to_string(), None).map(|()| 0)
+    }
+
+    /// Handles the feed, which begins at `start`, except for the finished changes of an `unfinished` transaction. Returns the exit code.
+    pub fn run(
+        &mut self,
+        feed: &mut FeedConsumer,
+        start: FeedStart,
+        mut unfinished: Option<Unfinished>,
+        once: bool,
+    ) -> Result<u8, CliError> {
         let mut previous = if let FeedStart::Position(position) = start { Some(position) } else { None };
         let mut is_connected = true;
         loop {
@@ -67,40 +96,44 @@ impl<'a> FeedHandler<'a> {
             let Some(position) = event.position() else { continue };
             match event {
                 FeedEvent::Snapshot { nodes, .. } => {
-                    for node in &nodes {
-                        if let code @ 1.. = self.handle(node, position, None)? {
-                            return Ok(code);
-                        }
+                    if let code @ 1.. = self.handle_snapshot(&nodes, position)? {
+                        return Ok(code);
                     }
-                    self.save(&position.to_string(), 0)?;
                 }
                 FeedEvent::Changes { time_ms, changes, .. } => {
                     // A feed that starts now or at a zxid may have no position before its first transaction.
                     let before = previous.map_or_else(|| position.zxid.previous().to_string(), |previous| previous.to_string());
+                    let skip = match unfinished.take() {
+                        // With other credentials, the first visible transaction may be a different one.
+                        Some(Unfinished::Transaction { of, done }) if of == position.zxid => done,
+                        _ => 0,
+                    };
                     if previous.is_none() && skip == 0 {
-                        self.save(&before, 0)?;
+                        self.save(&before, None)?;
                     }
-                    for (index, change) in changes.iter().enumerate().skip(std::mem::take(&mut skip)) {
+                    for (index, change) in changes.iter().enumerate().skip(skip) {
                         if let code @ 1.. = self.handle(change, position, Some(time_ms))? {
                             return Ok(code);
                         }
                         match index + 1 {
-                            done if done < changes.len() => self.save(&before, done)?,
-                            _ => self.save(&position.to_string(), 0)?,
+                            done if done < changes.len() => {
+                                self.save(&before, Some(Unfinished::Transaction { of: position.zxid, done }))?
+                            }
+                            _ => self.save(&position.to_string(), None)?,
                         }
                         if once {
                             return Ok(0);
                         }
                     }
                 }
-                _ => self.save(&position.to_string(), skip)?,
+                _ => self.save(&position.to_string(), unfinished)?,
             }
             previous = Some(position);
         }
     }
 
-    fn save(&self, after: &str, done: usize) -> Result<(), CliError> {
-        self.checkpoint.as_ref().map_or(Ok(()), |checkpoint| checkpoint.save(after, done))
+    fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
+        self.checkpoint.as_ref().map_or(Ok(()), |checkpoint| checkpoint.save(after, unfinished))
     }
 
     fn check_signals(&mut self) -> Result<(), CliError> {

@@ -1,6 +1,6 @@
 //! `watch`: reports each change to a node or subtree, by printing it or by running a program.
 
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{Checkpoint, Unfinished};
 use super::follow::{FeedHandler, feed_error};
 use super::process_tree::{ProcessTree, was_killed};
 use super::{ChildProgram, HoldCommand, hold_in_session, retry_on_disconnect, supervisor};
@@ -94,9 +94,17 @@ impl WatchArgs {
         let path = options.full_path().map_err(|error| feed_error(error, false))?;
         let checkpoint = self.checkpoint.as_ref().map(|file| Checkpoint::lock(file, &path, self.recursive)).transpose()?;
         let saved = checkpoint.as_ref().map(Checkpoint::load).transpose()?.flatten();
-        let (start, skip) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), 0));
-        let mut feed = options.open(start).map_err(|error| feed_error(error, saved.is_some()))?;
-        FeedHandler::new(&self.program.words, self.json, checkpoint)?.run(&mut feed, start, skip, self.once)
+        let (start, mut unfinished) = saved.unwrap_or((self.from.unwrap_or(FeedStart::Now), None));
+        let open = |start| options.open(start).map_err(|error| feed_error(error, saved.is_some()));
+        let mut feed = open(start)?;
+        let mut handler = FeedHandler::new(&self.program.words, self.json, checkpoint)?;
+        if let (FeedStart::Position(at), Some(Unfinished::Snapshot)) = (start, unfinished) {
+            if let code @ 1.. = handler.repeat_snapshot(&mut open(FeedStart::Snapshot)?, at)? {
+                return Ok(code);
+            }
+            unfinished = None;
+        }
+        handler.run(&mut feed, start, unfinished, self.once)
     }
 
     fn set(&self, to: &mut ClientConnection) -> Result<(), CliError> {
