@@ -4,7 +4,7 @@
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
-use crate::lifecycle::{die, give_up};
+use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
@@ -94,6 +94,8 @@ fn spawn(
                     Ok(result) => server.post_pipeline(PipelineMessage::Done(result)),
                     // The repair of a corrupt log, during which the server serves no clients.
                     Err(FatalDiskError::Write(shortage)) if !shortage.errno.is_failure() => give_up(&shortage),
+                    // Startup repairs a corrupt file from the peers.
+                    Err(failure) if failure.is_corruption() => restart(&failure.to_string()),
                     Err(failure) => die(&failure),
                 }
                 next = release_at.checked_duration_since(Instant::now()).and_then(|left| tasks.recv_timeout(left).ok());

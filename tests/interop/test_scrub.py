@@ -255,6 +255,30 @@ def test_a_corrupt_server_that_the_quorum_needs_keeps_its_log_and_its_vote(make_
     assert read(leader) == VALUE
 
 
+@pytest.mark.time_limit(180)
+def test_a_leader_that_cannot_send_its_corrupt_log_restarts_and_repairs_it(make_ensemble):
+    ensemble = make_ensemble(3, 0)
+    leader, lagging = ensemble.leader(), followers(ensemble)[0]
+    lagging.kill()
+    marker = os.urandom(32)
+    with connected(leader) as client:
+        client.create("/marked", marker)
+        # Pushes that batch out of the leader's memory.
+        for _ in range(40):
+            client.set(PATH, bytes(1_000_000))
+    for path in leader.data_dir.glob("log.*"):
+        if (offset := path.read_bytes().find(marker)) >= 0:
+            with path.open("r+b") as file:
+                file.seek(offset)
+                file.write(bytes(len(marker)))
+    lagging.spawn()
+    wire.eventually(lambda: leader.log().count(servers.SERVING) == 2 and lagging.serves(), within_s=120)
+    assert "restarting: " in leader.log() and "corrupt at byte" in leader.log()
+    for server in (leader, lagging):
+        with connected(server) as client:
+            assert client.get("/marked")[0] == marker
+
+
 def test_a_standalone_server_reloads_its_files(make_server):
     server = scrub_every(make_server(), OFTEN_MS).start()
     create_victim(server)

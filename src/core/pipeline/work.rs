@@ -183,6 +183,17 @@ pub enum FatalDiskError {
     Load { path: String, error: LoadError },
 }
 
+impl FatalDiskError {
+    /// Whether the disk works, but a file that a peer needs failed its checksum.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            FatalDiskError::Log(error) => matches!(error, LogReadError::Corrupt { .. }),
+            FatalDiskError::Snapshot { bad, .. } => !matches!(bad, SnapshotFileError::Io(_)),
+            FatalDiskError::Write(_) | FatalDiskError::Load { .. } => false,
+        }
+    }
+}
+
 /// Logs that a partial snapshot still takes space. The superblock does not name the file, so the next startup removes it.
 fn report_leftover(removal: Result<(), Errno>) {
     if let Err(errno) = removal {
