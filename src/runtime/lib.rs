@@ -31,6 +31,7 @@ mod learners;
 mod lifecycle;
 pub mod links;
 mod listeners;
+mod log_output;
 pub mod logging;
 mod membership_file;
 pub mod mesh;

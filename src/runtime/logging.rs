@@ -6,6 +6,7 @@
 pub use crate::escape::{Escaped, escape_message, needs_escape};
 
 use crate::config::{Config, LogFormat};
+use crate::log_output::LogOutput;
 use std::fmt::{self, Arguments, Display};
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -76,9 +77,8 @@ pub fn start(config: &Config) -> Result<(), String> {
         Some(levels) => filter(&levels).map_err(|error| format!("FALCONER_LOG: {error}"))?,
         None => filter(&config.log.level)?,
     };
-    // Drop lines that cannot be written. By default the subscriber would report the failure on standard error, and panic when that fails
-    // too.
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    let output = LogOutput { is_json: config.log.format == LogFormat::Json };
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || output).log_internal_errors(false);
     match config.log.format {
         LogFormat::Text => {
             let log = log.fmt_fields(EscapedFields).with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
@@ -112,7 +112,11 @@ pub fn change(levels: &str) -> Result<(), String> {
 /// Writes one message to standard error, escaped and without interleaving with other threads. Ignores write errors, on which `eprintln!`
 /// would panic.
 pub fn print_line(what: Arguments<'_>) {
-    let _ = std::io::stderr().write_all(format!("falconer: {}\n", escape_message(what)).as_bytes());
+    let line = format!("falconer: {}\n", escape_message(what));
+    let _ = match LOG.get() {
+        Some(_) => LogOutput { is_json: is_json() }.write_all(line.as_bytes()),
+        None => std::io::stderr().write_all(line.as_bytes()),
+    };
 }
 
 /// Calls [`print_line`] with `eprintln!`-style arguments.
