@@ -20,6 +20,7 @@ use std::time::Duration;
 
 /// Timeout of each of the two rounds: the named servers, then the other members.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(450);
+const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Show the status of all servers of an ensemble, and any problems.
 ///
@@ -33,6 +34,9 @@ pub struct StatusCommand {
     /// Print the full status as JSON.
     #[arg(long)]
     json: bool,
+    /// How long to wait for each server, such as 2s. Default: 450ms, plus a few round trips.
+    #[arg(long, value_name = "DURATION", value_parser = crate::duration::parse_duration)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     tls: TlsOptions,
 }
@@ -46,7 +50,7 @@ pub fn run(arguments: &StatusCommand) -> Exit {
             return error.exit();
         }
     };
-    let found = survey(&addresses, &SurveyOptions { patience: STATUS_TIMEOUT, tls });
+    let found = survey(&addresses, &SurveyOptions { patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX), tls });
     let wrong = findings(&found.servers, &found.listed);
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));

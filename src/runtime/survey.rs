@@ -19,6 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const CLIENT_PORT: u16 = 2181;
+/// Round trips after connecting: a TLS handshake, the command, and the server's own query to its peers.
+const ROUND_TRIPS: u32 = 4;
 /// Limit of a response; no valid one is this large.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
@@ -190,9 +192,12 @@ pub fn four_letters(address: &str, question: &[u8], deadline: Instant, survey_op
     let left = || Some(deadline.saturating_duration_since(Instant::now())).filter(|left| !left.is_zero()).ok_or(ErrorKind::TimedOut);
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
+    let started = Instant::now();
     let mut stream = connect(&full, left()?)?;
-    stream.set_write_timeout(Some(left()?))?;
-    stream.set_read_timeout(Some(left()?))?;
+    // Connecting takes one round trip, so a distant server gets that much longer for each of the others.
+    let timeout = left().unwrap_or_default() + ROUND_TRIPS * started.elapsed();
+    stream.set_write_timeout(Some(timeout))?;
+    stream.set_read_timeout(Some(timeout))?;
     let Some(config) = &survey_options.tls else { return exchange(&mut stream, question) };
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

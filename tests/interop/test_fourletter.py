@@ -4,6 +4,7 @@ connection.
 
 import re
 import socket
+import time
 
 import pytest
 import wire
@@ -232,3 +233,15 @@ def test_kazoo_asks(server):
     assert "Mode: standalone" in zk.command(b"stat")
     zk.stop()
     zk.close()
+
+
+def test_a_long_response_reaches_a_client_that_reads_late(make_server):
+    server = make_server().start()
+    client = wire.open_session(server.port, timeout_ms=10000)
+    for number in range(20):
+        client.exists(f"/{number}" + "x" * 500_000, watch=True)
+    with wire.connect(server.port, receive_bytes=4096) as sock:
+        sock.sendall(b"wchc")
+        assert sock.recv(1)
+        time.sleep(2)
+        assert sock.makefile("rb").read().count(b"x" * 500_000) == 20

@@ -43,6 +43,7 @@ pub(super) struct DriverState {
     /// `None` while reconnecting.
     stream: Option<ClientStream<TcpStream>>,
     closing: bool,
+    pub received_bytes: u64,
     /// True once the server has ended the session or the session timeout has passed.
     pub expired: bool,
     pub listener: Option<EventCallback>,
@@ -81,7 +82,8 @@ impl SessionDriver {
     pub fn start(dialer: Dialer, chroot: &str, request_timeout: Duration, messages: Sender<ReaderMessage>) -> Result<Arc<Self>, CliError> {
         let (epoch, timeout_ms) = (Instant::now(), request_timeout.as_millis() as u32 * 3 / 2);
         let (stream, session) = dialer.connect(|| SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64), request_timeout)?;
-        let state = Mutex::new(DriverState { session, stream: Some(stream), closing: false, expired: false, listener: None });
+        let state =
+            Mutex::new(DriverState { session, stream: Some(stream), closing: false, received_bytes: 0, expired: false, listener: None });
         let driver = Arc::new(SessionDriver { dialer, chroot: chroot.into(), request_timeout, epoch, messages, state });
         let reader = driver.clone();
         std::thread::Builder::new().name("session".into()).spawn(move || reader.run_reader())?;
@@ -173,6 +175,7 @@ impl SessionDriver {
                 _ => return Err(CliError::Closed),
             };
             self.on_bytes(&mut state, &buffer[..count])?;
+            state.received_bytes += count as u64;
             if count > 0 {
                 last_received = Instant::now();
             } else if last_received.elapsed() >= timeout * 2 / 3 {

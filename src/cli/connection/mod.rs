@@ -28,6 +28,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
+/// Receiving this much shows that a response is arriving, because pings take far less.
+const PROGRESS_BYTES: u64 = 4096;
 /// Maximum number of requests in flight. Servers throttle a connection above a thousand.
 pub const WINDOW: usize = 256;
 /// Timeout for the reply to closeSession.
@@ -238,10 +240,17 @@ impl ClientConnection {
         self.driver.send(requests, self.last_call)
     }
 
-    /// Collects `count` replies to the last call. `timeout` applies to each.
+    /// Collects `count` replies to the last call. `timeout` applies to each, and starts again while a long one is arriving.
     fn receive(&mut self, replies: &mut Vec<OwnedReply>, count: usize, timeout: Duration) -> Result<(), CliError> {
         while replies.len() < count {
-            match self.incoming.recv_timeout(timeout).map_err(|_| self.driver.time_out())? {
+            let received_before = self.driver.state().received_bytes;
+            let Ok(message) = self.incoming.recv_timeout(timeout) else {
+                if self.driver.state().received_bytes < received_before + PROGRESS_BYTES {
+                    return Err(self.driver.time_out());
+                }
+                continue;
+            };
+            match message {
                 ReaderMessage::Reply(call, reply) if call == self.last_call => replies.push(reply),
                 ReaderMessage::Failed(call, error) if call == self.last_call => return Err(error),
                 ReaderMessage::Reply(..) | ReaderMessage::Failed(..) => {}
