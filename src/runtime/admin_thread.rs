@@ -198,6 +198,10 @@ impl AdminHandler {
         let mut reports = self.reports(TAKE);
         let stats = self.aggregate(TAKE, &reports);
         self.history.tick(&stats);
+        if stats.serving {
+            let budget = self.server.plan.tree_budget(stats.memory_parts.tree, memory::anonymous_bytes());
+            self.server.post_pipeline(PipelineMessage::TreeBudget(budget));
+        }
         let to_wall = stats.now_ms - stats.uptime_ms as i64;
         let slowest = reports.iter_mut().flat_map(|report| std::mem::take(&mut report.slowest));
         let slowest = slowest.map(|request| slow(&request, to_wall)).collect();
@@ -267,7 +271,7 @@ impl AdminHandler {
             disks: self.disks(),
             memory_parts: memory_parts(reports, &pipeline),
             memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: self.server.plan.memory_bytes },
-            resources: self.resources(),
+            resources: self.resources(&pipeline),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
             data_dir_bytes: directory_bytes(&self.data_dir),
@@ -281,7 +285,7 @@ impl AdminHandler {
         }
     }
 
-    fn resources(&self) -> ResourceStats {
+    fn resources(&self, pipeline: &CoreReport) -> ResourceStats {
         let plan = &self.server.plan;
         ResourceStats {
             tree_bytes_max: plan.tree_bytes,
@@ -289,6 +293,7 @@ impl AdminHandler {
             connections_max: plan.connections,
             sessions_max: plan.sessions,
             is_disk_reserve_in_use: self.disk.is_reserve_in_use(),
+            is_tree_full: pipeline.is_tree_full,
             io_shortages: self.disk.shortage_count(),
         }
     }

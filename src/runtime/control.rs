@@ -116,6 +116,8 @@ pub enum PipelineMessage {
     Done(TaskResult),
     /// The scrub of the view at `zxid` has finished.
     Scrubbed { zxid: Zxid, result: Result<(), TreeDamage>, took_ms: u64 },
+    /// The size that the tree may reach before the process runs out of memory.
+    TreeBudget(u64),
     /// A core has closed its client connections.
     Evicted,
     /// The server is shutting down.
@@ -162,6 +164,7 @@ pub struct CoreReport {
     pub log: Log,
     pub tree_bytes: u64,
     pub waits: Option<SequencerQueueStats>,
+    pub is_tree_full: bool,
     pub quota_refusals: BTreeMap<String, u64>,
     /// Addresses of the connected peers.
     pub linked: Vec<IpAddr>,

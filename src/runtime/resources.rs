@@ -211,6 +211,13 @@ impl ResourcePlan {
         self.memory_bytes.saturating_sub(self.own_bytes).max(self.tree_bytes)
     }
 
+    /// Returns the size to which a tree of `tree_bytes` may grow in a process that has `resident_bytes`. This catches memory that no share
+    /// counts, such as the allocator's fragmentation.
+    pub(crate) fn tree_budget(&self, tree_bytes: u64, resident_bytes: u64) -> u64 {
+        let usable_bytes = self.memory_bytes - self.memory_bytes / OVERHEAD_DIVISOR;
+        usable_bytes.saturating_sub(resident_bytes.saturating_sub(tree_bytes))
+    }
+
     /// Returns whether the limits add up to more memory than there is, because of the settings or the number of threads.
     pub fn is_overcommitted(&self) -> bool {
         self.own_bytes.saturating_add(self.tree_bytes).saturating_add(self.client_bytes()) > self.memory_bytes

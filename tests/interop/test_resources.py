@@ -11,6 +11,7 @@ import resource
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -121,7 +122,49 @@ def test_the_tree_fits_in_the_largest_file(make_server):
     assert metric(server, "tree_limit_bytes") == 40 * MIB
 
 
+# ---- the log
+
+
+def test_a_stalled_log_reader_does_not_stop_the_server(make_server, tmp_path):
+    os.mkfifo(tmp_path / "log")
+    pipe = os.open(tmp_path / "log", os.O_RDWR | os.O_NONBLOCK)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(pipe, b"\n" * 4096)
+    server = make_server(SETTINGS, prefix=["sh", "-c", 'exec "$@" 2>"$0"', str(tmp_path / "log")]).spawn()
+    with session(server) as client:
+        client.create("/served")
+    with open(pipe, "rb") as log:
+        log.read()
+        assert server.terminate()[0] == 0
+        assert b"the log's reader stalled; dropped " in log.read()
+
+
 # ---- address space and locked memory
+
+
+def test_status_reports_a_full_tree(make_server):
+    server = make_server({**SETTINGS, "limits.tree_bytes_max": 4 * MIB}).start()
+    with session(server) as client:
+        fill(client, 100)
+    status = run("status", "--server", server.hosts, "--timeout", "10s")
+    assert status.returncode == 1 and "The tree has reached its memory limit" in status.stdout, status
+
+
+@slow
+@needs_root
+@pytest.mark.time_limit(300)
+def test_fragmentation_lowers_the_limit_of_the_tree(make_server):
+    """The surviving nodes keep the allocator from reusing their pages for values of another size."""
+    server = make_server(SETTINGS, prefix=["prlimit", f"--as={400 * MIB}"]).start()
+    with session(server) as client:
+        for size in (5000, 10_000, 20_000, 40_000, 70_000, 140_000):
+            paths = (f"/{size}-{number}" for number in itertools.count())
+            created = list(itertools.takewhile(lambda path, size=size: accepts(client, path, bytes(size)), paths))
+            for deleted in [client.delete_async(path) for number, path in enumerate(created) if number % 12]:
+                deleted.get()
+            time.sleep(2.5)
+    assert server.alive() and "the process is short of memory" in server.log()
 
 
 @pytest.mark.time_limit(180)

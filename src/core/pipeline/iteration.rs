@@ -194,6 +194,15 @@ impl Pipeline {
         self.journal.set_reserve_in_use(is_in_use);
     }
 
+    /// Keeps the tree within `bytes`, which the host derives from the memory that the process really uses. Ignored while a background
+    /// thread has the tree or builds another, whose memory is not counted yet.
+    pub fn cap_tree_bytes(&mut self, bytes: usize, now: ClockReading) {
+        if self.installing.is_none() && self.unapplied.is_empty() && !self.is_busy() {
+            self.node.cap_tree_bytes(bytes);
+            self.drain_effects(now);
+        }
+    }
+
     /// Reports the completion of a log write.
     pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
         self.timeline.write_ended(now.us);

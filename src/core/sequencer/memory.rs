@@ -7,6 +7,7 @@ use super::*;
 use crate::zab::ZabEffect;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::version;
+use std::collections::BTreeSet;
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
 const SNAPSHOT_EXPANSION: usize = 2;
@@ -48,6 +49,10 @@ impl MemoryLimits {
 /// The memory limits of this server and its peers.
 pub(super) struct EnsembleMemory {
     own: MemoryLimits,
+    /// The configured limit of the tree, which `own` is below while the process is short of memory.
+    configured_tree_bytes: usize,
+    /// Peers whose latest link accepts announcements.
+    listeners: BTreeSet<u16>,
     peers: BTreeMap<u16, MemoryLimits>,
     /// The memory of the tree as last reported, and whether it exceeds the limit of some member.
     used_bytes: usize,
@@ -58,14 +63,16 @@ impl EnsembleMemory {
     pub fn new(tree_bytes: usize) -> EnsembleMemory {
         EnsembleMemory {
             own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED },
+            configured_tree_bytes: tree_bytes,
+            listeners: BTreeSet::new(),
             peers: BTreeMap::new(),
             used_bytes: 0,
             is_full: false,
         }
     }
 
-    pub fn is_full(&self) -> bool {
-        self.is_full
+    fn announcement(&self, peer: u16) -> SequencerEffect {
+        SequencerEffect::Replication(ZabEffect::Send { peer, message: self.own.encode() })
     }
 }
 
@@ -85,9 +92,32 @@ impl Sequencer {
     /// Announces this server's limits on a new link, and forgets those of the peer's previous run.
     pub(super) fn announce_memory(&mut self, peer: u16, version: u16) {
         self.memory.peers.remove(&peer);
+        self.memory.listeners.remove(&peer);
         if version >= version::LINK_EXTENSIONS && self.memory.own != MemoryLimits::UNLIMITED {
-            self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer, message: self.memory.own.encode() }));
+            self.memory.listeners.insert(peer);
+            self.effects.push_back(self.memory.announcement(peer));
         }
+    }
+
+    /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
+    pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
+        let memory = &mut self.memory;
+        let (old, new) = (memory.own.tree_bytes, bytes.min(memory.configured_tree_bytes));
+        if new == old {
+            return;
+        }
+        if old == memory.configured_tree_bytes {
+            tracing::warn!(tree_limit_mib = new >> 20, "the process is short of memory; lowering the limit of the tree");
+        } else if new == memory.configured_tree_bytes {
+            tracing::info!(tree_limit_mib = new >> 20, "the limit of the tree is back at its configured value");
+        }
+        memory.own.tree_bytes = new;
+        self.effects.extend(memory.listeners.iter().map(|peer| memory.announcement(*peer)));
+    }
+
+    /// Whether writes that could grow the tree are rejected for lack of memory on some member.
+    pub fn is_tree_full(&self) -> bool {
+        self.memory.is_full
     }
 
     pub(super) fn on_memory_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {

@@ -100,7 +100,7 @@ impl Sequencer {
         if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX && self.zab.version() < version::LARGE_TRANSACTIONS {
             return self.respond(origin, SequencerResponse::Refused { code: Code::BAD_ARGUMENTS });
         }
-        if (self.zab.lacks_disk_space() || self.memory.is_full()) && grows(submit) {
+        if (self.zab.lacks_disk_space() || self.is_tree_full()) && grows(submit) {
             return self.respond(origin, SequencerResponse::Refused { code: Code::SYSTEM_ERROR });
         }
         match submit.opcode {

@@ -216,8 +216,17 @@ impl FindingList {
         for (severity, what, advice) in status.integrity.problems(name, status.now_ms) {
             self.add(severity, what, advice);
         }
-        if let Some(disk) = status.fullest_disk() {
-            self.disk(name, disk);
+        if status.is_tree_full && (status.leads() || status.mode == ServerMode::Standalone.name()) {
+            let advice = format!("Delete nodes or add memory. The log of {name} names the server whose limit is reached.");
+            self.add(Severity::Broken, "The tree has reached its memory limit: writes that grow it are rejected.".to_owned(), advice);
+        }
+        match status.fullest_disk() {
+            Some(disk) if disk.total_bytes > 0 && disk.free_percent() < DISK_LOW_PERCENT => self.low_disk(name, disk),
+            _ if status.is_disk_full => {
+                let advice = "Free up disk space, inodes or quota. Until then, writes that need space are rejected.";
+                self.add(Severity::Broken, format!("The disk of {name} is full."), advice);
+            }
+            _ => {}
         }
         if has_slow_disk(status) {
             let ms = status.recent.sync_p99_us / 1000;
@@ -253,11 +262,8 @@ impl FindingList {
         self.add(severity, what, "Replace the certificate files; the server reloads them without a restart.");
     }
 
-    fn disk(&mut self, name: &str, disk: &DiskUsage) {
+    fn low_disk(&mut self, name: &str, disk: &DiskUsage) {
         let percent = disk.free_percent();
-        if disk.total_bytes == 0 || percent >= DISK_LOW_PERCENT {
-            return;
-        }
         let severity = if percent < DISK_OUT_PERCENT { Severity::Broken } else { Severity::Warning };
         let what = format!("The disk of {name} is nearly full: {} MiB free ({percent}%).", disk.free_bytes >> 20);
         self.add(severity, what, "Free up disk space. Once the disk is full, writes that need space are rejected.");

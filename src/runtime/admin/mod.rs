@@ -317,6 +317,7 @@ pub struct ResourceStats {
     pub(crate) connections_max: u64,
     pub(crate) sessions_max: u64,
     pub(crate) is_disk_reserve_in_use: bool,
+    pub(crate) is_tree_full: bool,
     pub(crate) io_shortages: u64,
 }
 

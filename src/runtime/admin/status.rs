@@ -62,6 +62,10 @@ pub struct ServerStatus {
     pub data_loss: Option<String>,
     pub list_change: Option<ListChangeStatus>,
     pub integrity: IntegrityStatus,
+    /// The tree has reached the memory limit of this server or another member.
+    pub is_tree_full: bool,
+    /// The disk is full, and the server uses its reserve.
+    pub is_disk_full: bool,
 }
 
 /// An edited server list that has not taken effect.
@@ -181,6 +185,8 @@ impl ServerStatus {
             data_loss: replication.data_loss,
             list_change: replication.list_change,
             integrity: stats.integrity.clone(),
+            is_tree_full: stats.resources.is_tree_full,
+            is_disk_full: stats.resources.is_disk_reserve_in_use,
         }
     }
 

@@ -35,6 +35,11 @@ pub fn used_bytes() -> u64 {
     field("/proc/self/status", "VmRSS:")
 }
 
+/// Returns the part of the resident set that the kernel cannot drop.
+pub(crate) fn anonymous_bytes() -> u64 {
+    field("/proc/self/status", "RssAnon:")
+}
+
 /// Reads a field given in kB from a procfs file, and returns it in bytes.
 fn field(file: &str, name: &str) -> u64 {
     let text = fs::read_to_string(file).unwrap_or_default();

@@ -289,6 +289,7 @@ impl PipelineDriver {
     pub fn report_times(&self, report: &mut CoreReport) {
         report.log = Log { sessions_expired: self.pipeline.node().sessions_expired(), ..self.pipeline.timeline().log().clone() };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
+        report.is_tree_full = self.pipeline.node().is_tree_full();
         report.local_sessions = self.pipeline.node().local_sessions() as u64;
         report.integrity = self.pipeline.integrity_stats();
         report.waits = Some(self.pipeline.node().waits());
@@ -301,6 +302,7 @@ impl PipelineDriver {
         match mail {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.done(done, now),
+            PipelineMessage::TreeBudget(bytes) => self.pipeline.cap_tree_bytes(bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
             PipelineMessage::Scrubbed { zxid, result, took_ms } => self.pipeline.scrubbed(zxid, result, took_ms, now),
             PipelineMessage::Stop => {

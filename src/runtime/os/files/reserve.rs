@@ -101,8 +101,11 @@ impl DiskReserve {
         self.state().pieces.len() == PIECES
     }
 
-    /// If the file system does not report its free space, the allocation decides.
+    /// If the file system does not report its free space, the allocation decides. Space without free inodes does not count.
     fn free_bytes(&self) -> u64 {
+        if rustix::fs::statvfs(&self.dir).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail < 2 * PIECES as u64) {
+            return 0;
+        }
         sys::room(&self.dir).ok().filter(|(_, total)| *total > 0).map_or(u64::MAX, |(free, _)| free)
     }
 
