@@ -72,7 +72,14 @@ impl LogWriterThread {
 fn write(target: WriteTarget, frame: &LogWriteBuffer) -> Result<usize, i32> {
     let flags = if target.dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
     let bytes: Vec<IoSlice<'_>> = frame.parts().into_iter().map(IoSlice::new).collect();
-    retry_on_eintr(|| rustix::io::pwritev2(borrow(target.file), &bytes, target.offset, flags)).map_err(|errno| errno.raw_os_error())
+    let file = borrow(target.file);
+    let written = match retry_on_eintr(|| rustix::io::pwritev2(file, &bytes, target.offset, flags)) {
+        // Emulators and sandboxes may lack this call or its flag.
+        Err(rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => retry_on_eintr(|| rustix::io::pwritev(file, &bytes, target.offset))
+            .and_then(|count| retry_on_eintr(|| rustix::fs::fdatasync(file)).map(|()| count)),
+        written => written,
+    };
+    written.map_err(|errno| errno.raw_os_error())
 }
 
 impl Drop for LogWriterThread {
