@@ -194,7 +194,10 @@ fn a_script_sets_what_the_shell_would_set() {
         bash.args(["-c", ". $ZOOCFGDIR/java.env; echo $JVMFLAGS"]).env("ZOOCFGDIR", dir.0.path()).env_remove("JVMFLAGS");
         assert!(bash.output().unwrap().stdout.ends_with(b"-Dzookeeper.snapCount=7\n"), "{script}");
     }
-    assert_warns(&dir.write("java.env", ". DIR/java.env").zoo("", &[]).unwrap(), "java.env:1: ignoring this command");
+    dir.write("unknown.sh", "cat <<EOF\nit's\nEOF");
+    for script in [". DIR/java.env", ". DIR/unknown.sh"] {
+        assert_warns(&dir.write("java.env", script).zoo("", &[]).unwrap(), "java.env:1: ignoring this command");
+    }
 }
 
 #[test]

@@ -381,6 +381,7 @@ def lists_of_many_watches(port, base):
     client.send_raw(framed(SET_WATCHES, set_watches_record(2**62, exist=[f"{base}/{n}" for n in range(300_000)]), xid=-8))
     assert client.receive_reply().err == OK
     with wire.connect(port) as sock:
+        sock.settimeout(60)
         sock.sendall(b"wchc")
         assert sock.makefile("rb").read().count(base.encode()) == 300_000
 

@@ -61,7 +61,7 @@ impl ShellVariables {
             let (runs, defaults) = (flow.runs(), std::mem::take(&mut lexer.defaults));
             if runs != Truth::No {
                 defaults.into_iter().for_each(|(name, value)| self.assign(&name, value, runs == Truth::Maybe, &place));
-                self.run(words, runs, file, line)?;
+                self.run(words, runs, file, line);
             }
             flow.leave(words, separator);
         }
@@ -69,8 +69,8 @@ impl ShellVariables {
     }
 
     /// Applies one simple command.
-    fn run(&mut self, words: &[String], runs: Truth, file: &Path, line: usize) -> Result<(), ConfigError> {
-        let Some((command, arguments)) = words.split_first() else { return Ok(()) };
+    fn run(&mut self, words: &[String], runs: Truth, file: &Path, line: usize) {
+        let Some((command, arguments)) = words.split_first() else { return };
         let (place, is_conditional) = (ConfigLocation::line(file, line), runs == Truth::Maybe);
         let assignments = if DECLARATIONS.contains(&command.as_str()) {
             arguments
@@ -84,23 +84,18 @@ impl ShellVariables {
             self.assign(name, value, is_conditional, &place);
         }
         let nested = match (command.as_str(), arguments) {
-            ("unset", names) => {
-                names.iter().for_each(|name| self.assign(name, String::new(), is_conditional, &place));
-                return Ok(());
-            }
+            ("unset", names) => return names.iter().for_each(|name| self.assign(name, String::new(), is_conditional, &place)),
             ("eval", _) => Some((arguments.join(" "), file, line)),
             ("." | "source", [script, ..]) => read(Path::new(script)).ok().map(|text| (text, Path::new(script), 1)),
-            _ if command == ":" || !arguments.iter().any(|word| word.starts_with("-D")) => return Ok(()),
+            _ if command == ":" || !arguments.iter().any(|word| word.starts_with("-D")) => return,
             _ => None,
         };
-        match nested.filter(|_| self.nested_scripts < NESTED_SCRIPTS_MAX) {
-            Some((text, file, line)) => {
-                self.nested_scripts += 1;
-                self.run_script(&text, file, line, runs)?;
-            }
-            None => self.skipped.push(place),
+        self.nested_scripts += 1;
+        let nested = nested.filter(|_| self.nested_scripts <= NESTED_SCRIPTS_MAX);
+        // A system's scripts may use syntax that the lexer does not know, which must not stop the server.
+        if nested.is_none_or(|(text, file, line)| self.run_script(&text, file, line, runs).is_err()) {
+            self.skipped.push(place);
         }
-        Ok(())
     }
 
     fn assign(&mut self, name: &str, mut value: String, is_conditional: bool, place: &ConfigLocation) {
