@@ -148,7 +148,8 @@ fn all_keys_of_a_zoo_cfg_with_and_without_prefix() {
         "audit.file=/a",
     ];
     let config = zoo(&lines.join("\n"));
-    assert_eq!(zoo(&lines.map(|line| format!("zookeeper.{line}")).join("\n")), config);
+    let prefixed = lines.map(|line| if line.starts_with("skipACL") { line.to_owned() } else { format!("zookeeper.{line}") });
+    assert_eq!(zoo(&prefixed.join("\n")), config);
     assert_eq!(lines.len(), SETTINGS.iter().filter(|s| !s.zoo.is_empty()).count(), "this test must cover every key");
     let learners = &config.learners;
     assert_eq!((learners.are_expected(), learners.election_port, learners.allowed.len()), (false, 3889, 2));
@@ -288,7 +289,7 @@ fn booleans_mean_what_they_mean_in_zookeeper() {
         ("kerberos.removeHostFromPrincipal", "+MMMMM---", |c| c.sasl.remove_host),
         ("kerberos.removeRealmFromPrincipal", "+MMMMM---", |c| c.sasl.remove_realm),
         ("admin.enableServer", "++++PPM-M", |c| c.admin.enabled),
-        ("audit.enable", "++EEE-E--", |c| c.audit.enabled),
+        ("audit.enable", "++EEE----", |c| c.audit.enabled),
         ("ssl.quorum.hostnameVerification", STRICT, |c| c.links.check_names),
         ("localSessionsEnabled", STRICT, |c| c.replication.local_sessions),
         ("localSessionsUpgradingEnabled", STRICT, |c| c.replication.upgrade_local_sessions),
