@@ -3,6 +3,7 @@ ZooKeeper's error codes. With kazoo, with Apache's Java client, and byte by byte
 zoo.cfg, which ZooKeeper takes from the JVM's command line.
 """
 
+import contextlib
 import queue
 import shutil
 import subprocess
@@ -14,7 +15,8 @@ import servers
 import wire
 from conftest import QUICK
 from kazoo.client import KazooClient
-from kazoo.exceptions import AuthFailedError, NoAuthError
+from kazoo.exceptions import AuthFailedError, ConnectionClosedError, NoAuthError
+from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
 from test_tls import CONNECT_LIMIT_S, FILES, kazoo, tls_settings
 
@@ -54,6 +56,14 @@ def started(client):
     return client
 
 
+@contextlib.contextmanager
+def authentication_fails(caplog):
+    """kazoo authenticates after it has reported the connection, so the error depends on how far the caller has got by then."""
+    with caplog.at_level("WARNING", "kazoo"), pytest.raises((AuthFailedError, ConnectionClosedError, KazooTimeoutError)):
+        yield
+    assert "AUTH_FAILED" in caplog.text
+
+
 def stopped(*clients):
     for client in clients:
         client.stop()
@@ -90,10 +100,9 @@ def test_sasl_users_in_lists(server):
     stopped(bob, nobody, zoe, root)
 
 
-def test_a_wrong_password_ends_the_client(server):
+def test_a_wrong_password_ends_the_client(server, caplog):
     client = by_sasl(server.port, password="guessed")
-    # It says that it is connected before it authenticates.
-    with pytest.raises(AuthFailedError):
+    with authentication_fails(caplog):
         started(client).get("/")
     stopped(client)
     assert "bobsecret" not in server.log() and "guessed" not in server.log()

@@ -13,9 +13,9 @@ import servers
 import wire
 from conftest import QUICK
 from kazoo.client import KazooClient
-from kazoo.exceptions import AuthFailedError, NoAuthError
+from kazoo.exceptions import NoAuthError
 from kazoo.security import ACL, Id
-from test_auth import FAILED, REQUIRED, by_sasl, sasl, started, stopped
+from test_auth import FAILED, REQUIRED, authentication_fails, by_sasl, sasl, started, stopped
 from test_secured_clients import c_client, needs_c
 
 kerberos = pytest.importorskip("kerberos", exc_type=ImportError, reason="there is no Python module for Kerberos: .ci/install kerberos")
@@ -153,10 +153,10 @@ def test_names_are_made_of_principals(make_server, realm, log_in, settings, alic
 
 
 @pytest.mark.falconer_only("ZooKeeper lets them in with the name of their principal")
-def test_who_has_no_name_is_refused(make_server, realm, log_in):
+def test_who_has_no_name_is_refused(make_server, realm, log_in, caplog):
     server = with_kerberos(make_server(QUICK), realm, **{"security.auth_to_local": "RULE:[1:$1](alice)"}).start()
     log_in(server)
-    with pytest.raises(AuthFailedError):
+    with authentication_fails(caplog):
         log_in(server, "other")
 
 

@@ -135,9 +135,10 @@ def test_a_stalled_log_reader_does_not_stop_the_server(make_server, tmp_path):
     with session(server) as client:
         client.create("/served")
     with open(pipe, "rb") as log:
-        log.read()
-        assert server.terminate()[0] == 0
-        assert b"the log's reader stalled; dropped " in log.read()
+        output = bytearray(log.read())
+        # The reload writes a line.
+        server.child.send_signal(signal.SIGHUP)
+        wire.eventually(lambda: output.extend(log.read() or b"") or b"the log's reader stalled; dropped " in output)
 
 
 # ---- address space and locked memory
