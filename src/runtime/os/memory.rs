@@ -7,9 +7,15 @@ use std::{fs, io, thread};
 /// Shorter than the one second after which mimalloc purges on whichever thread next calls it.
 const RELEASE_EVERY: Duration = Duration::from_millis(750);
 
+/// With up to this much memory, what a busy server frees within a second could exhaust it.
+const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
+
 /// Starts the thread that returns free memory to the system. Without it a core would do that work and delay its clients, and an idle server
 /// would never release memory.
 pub fn release_regularly() -> io::Result<()> {
+    if total_bytes() <= EAGER_RELEASE_BYTES_MAX {
+        sys::release_memory_eagerly();
+    }
     let release = || {
         loop {
             thread::sleep(RELEASE_EVERY);

@@ -204,6 +204,14 @@ pub fn release_free_memory() {
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
+/// Makes the allocator return free pages to the system at once. By default it keeps them for a second, to save page faults.
+pub(crate) fn release_memory_eagerly() {
+    /// `mi_option_purge_delay`, for which the bindings have no name.
+    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+    // SAFETY: only stores a number, which other threads may see before or after the change.
+    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }
+}
+
 /// Makes this thread's empty pages available to [`release_free_memory`].
 pub fn release_own_pages() {
     // SAFETY: as above.
