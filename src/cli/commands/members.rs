@@ -133,9 +133,6 @@ impl MembersCommand {
         if self.servers.is_empty() {
             return Err(usage("no servers given".into()));
         }
-        if self.action == MembersAction::Replace && !self.servers.iter().any(|given| given.contains('=')) {
-            return Err(usage("replace needs a new server, as N=HOST:PORT:PORT; to only remove one, use `members remove`".into()));
-        }
         for given in &self.servers {
             let new = given.strip_prefix("server.").unwrap_or(given).split_once('=');
             let id: u16 = new
