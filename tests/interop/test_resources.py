@@ -388,7 +388,7 @@ def test_an_operator_connects_and_deletes_on_a_full_disk(volume, make_server):
     with session(server) as client:
         for number in range(20):
             client.create(f"/old{number}", VALUE)
-        wire.eventually(lambda: (volume / "data" / "log.0003").exists())
+        wire.eventually(lambda: any(path.stat().st_size >= 64 * MIB for path in volume.glob("data/log.0003")))
         ballast = take_all_room(volume)
         count = fill(client, 1000)
     assert metric(server, "disk_reserve_in_use") == 1
