@@ -209,9 +209,14 @@ def test_the_list_says_how_everybody_is(crew):
     assert (code, len(lines)) == (0, 4), said
     until("everybody is well", lambda: all(line.endswith("well") for line in run()[1][1:]))
     crew.members[3].kill()
-    head, one, two, three = run()[1]
-    assert head.split() == ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK", "FREE", "HEALTH"]
-    assert "leader" in one and "in step" in two and "GiB" in two and three.endswith("connection refused")
+
+    def lists_the_failure():
+        head, one, two, three = run()[1]
+        assert head.split() == ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK", "FREE", "HEALTH"]
+        return "leader" in one and "in step" in two and "GiB" in two and three.endswith("connection refused")
+
+    # The leader needs a moment to notice, and a busy server may miss the status timeout.
+    until("server 3 is listed as down", lists_the_failure)
     code, lines, said = run("remove", "3")
     assert (code, len(lines)) == (0, 3) and "server 3 was removed" in said
 
