@@ -5,6 +5,7 @@
 
 use crate::admin::date::log_date;
 use crate::admin::escape::Lines;
+use crate::os::user::{own_uid, user_name};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -100,14 +101,8 @@ fn count(lines: &str) -> u64 {
 
 /// Returns the user name of this process, or its uid if it has no name.
 fn own_user() -> String {
-    let id = std::fs::metadata("/proc/self").map_or(0, |about| about.uid()).to_string();
-    let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let name = users.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1) == Some(&id)).then(|| name.to_owned())
-    });
-    name.unwrap_or(id)
+    let uid = own_uid().unwrap_or(0);
+    user_name(uid).unwrap_or_else(|| uid.to_string())
 }
 
 /// Destination of the audit log.

@@ -7,6 +7,7 @@ use super::jaas::{BadJaas, JaasSection, KerberosService, ServerLogins};
 use super::secret::Password;
 use super::text_file::read;
 use super::values::parse_list;
+use crate::os::user::{own_uid, user_name};
 use falconer_auth::principals::PrincipalMapper;
 use falconer_auth::sasl::SaslUsers;
 use std::collections::BTreeMap;
@@ -128,16 +129,10 @@ fn builtin_property(name: &str) -> Option<String> {
         "/" | "file.separator" => Some("/".into()),
         "user.dir" => Some(std::env::current_dir().ok()?.display().to_string()),
         "user.home" => Some(std::env::home_dir()?.display().to_string()),
-        "user.name" => std::env::var("USER").ok().or_else(passwd_name),
+        // Containers and init systems often leave `USER` unset.
+        "user.name" => std::env::var("USER").ok().or_else(|| user_name(own_uid()?)),
         _ => None,
     }
-}
-
-/// Returns the name of this process's user. Containers and init systems often leave `USER` unset.
-fn passwd_name() -> Option<String> {
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata("/proc/self").ok()?).to_string();
-    let passwd = std::fs::read_to_string("/etc/passwd").ok()?;
-    passwd.lines().find(|line| line.split(':').nth(2) == Some(&uid))?.split(':').next().map(str::to_owned)
 }
 
 /// Describes a file for which [`is_open`] is true, with the remedy. This is only a warning, because container platforms mount secrets so.

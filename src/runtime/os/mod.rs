@@ -9,3 +9,4 @@ pub(crate) mod sys;
 pub(crate) mod topology;
 
 pub use listener::bind_tcp;
+pub(crate) mod user;
