@@ -12,6 +12,7 @@ const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/c
 
 const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
+    "src/core/tree/heap/memory.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
     "src/wire/text.rs",

@@ -1,7 +1,7 @@
 //! Speeds up startup by using several CPUs.
 //!
 //! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Its chunks,
-//! and then the log's batches, are applied while the next ones are read and verified. Siblings are sorted on all CPUs. A process that has
+//! and then the log's batches, are applied while the next ones are read and verified. Nodes are linked on all CPUs. A process that has
 //! just written the directory passes its tree instead.
 
 use crate::lifecycle::StartError;

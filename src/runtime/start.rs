@@ -108,6 +108,7 @@ fn run(
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
     memory::release_regularly()?;
+    memory::start_prefaulting()?;
     let placements = ThreadPlacement::of(&CpuTopology::of_this_machine(), &config);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
@@ -337,6 +338,10 @@ impl RunningServer {
     /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
         let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
+        if self.server.pipeline < self.server.shards {
+            // A small machine has no idle core for that thread, and it would delay a shard's clients.
+            memory::stop_prefaulting();
+        }
         data_dir::begin_run(&disk, &recovered)?;
         disk.begin_serving(self.server.plan.disk_reserve_bytes)?;
         if self.standalone {

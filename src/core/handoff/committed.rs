@@ -124,7 +124,7 @@ impl CommittedBatch {
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
             match &mut recorder {
                 Some(recorder) => recorder.apply(state, txn, &mut applied),
-                None => state.apply(txn, &mut applied, ApplyOptions { results: wants_results, paths: true }),
+                None => state.apply_unsettled(txn, &mut applied, ApplyOptions { results: wants_results, paths: true }),
             }
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);

@@ -61,6 +61,7 @@ pub fn replay(state: &mut TreeState, batch: &Batch) {
     let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
     for txn in batch.txns() {
         ahead.step(state);
-        state.apply(txn, &mut applied, ApplyOptions { results: false, paths: false });
+        state.apply_unsettled(txn, &mut applied, ApplyOptions { results: false, paths: false });
     }
+    state.settle();
 }

@@ -13,7 +13,7 @@ use crate::acl::root_acl;
 use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
-use crate::tree::{AclId, TreeView, path as paths};
+use crate::tree::{AclId, ParentHints, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, REMOVE_NODES_MAX, TXN_GROWTH_BYTES_MAX};
@@ -23,6 +23,7 @@ use falconer_wire::zxid::Zxid;
 use overlay::{AclView, NodeView, Overlay};
 use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 /// Settings that affect validation.
@@ -209,6 +210,8 @@ pub struct Preparer {
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
     pub(crate) next_warning_ms: i64,
+    /// Hints for lookups in the view at this zxid, dropped whenever the view may have been replaced.
+    hints: RefCell<(Zxid, ParentHints)>,
 }
 
 impl Preparer {
@@ -220,19 +223,27 @@ impl Preparer {
         if let Some(proposed) = self.overlay.get(path) {
             return proposed.cloned();
         }
-        let known = context.state.find(path).map(|node| NodeView {
-            version: node.version(),
-            aversion: node.aversion(),
-            czxid: node.czxid(),
-            mzxid: node.mzxid(),
-            pzxid: node.pzxid(),
-            ctime_ms: node.ctime_ms(),
-            creates: node.creates(),
-            num_children: node.num_children(),
-            owner: node.owner(),
-            mtime_ms: node.mtime_ms(),
-            data_bytes: node.data_bytes(),
-            acl: AclView::Interned(node.acl_id()),
+        let (hinted_zxid, hints) = &mut *self.hints.borrow_mut();
+        if std::mem::replace(hinted_zxid, context.state.applied()) != context.state.applied() {
+            hints.clear();
+        }
+        let known = context.state.find_with_hints(path, hints).map(|node| {
+            // One lookup of the node's record serves all fields.
+            let (stat, creates, owner) = node.stat_with_internals();
+            NodeView {
+                version: stat.version,
+                aversion: stat.aversion,
+                czxid: stat.czxid.into(),
+                mzxid: stat.mzxid.into(),
+                pzxid: stat.pzxid.into(),
+                ctime_ms: stat.ctime,
+                creates,
+                num_children: stat.num_children as u32,
+                owner,
+                mtime_ms: stat.mtime,
+                data_bytes: stat.data_length as usize,
+                acl: AclView::Interned(node.acl_id()),
+            }
         });
         known.filter(|node| !self.overlay.is_owner_closing(node.owner))
     }
@@ -289,6 +300,7 @@ impl Preparer {
 
     /// Drops the proposals up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
+        self.hints.get_mut().1.clear();
         self.overlay.applied(zxid);
         self.quotas.applied(zxid);
     }

@@ -6,8 +6,10 @@ use crate::id_map::IdMap;
 use crate::tree::owner::NodeOwner;
 use crate::tree::{AclId, TreeView};
 use falconer_wire::record::{Acl, Stat};
+use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
@@ -72,12 +74,19 @@ impl NodeView {
     }
 }
 
+/// The bytes of a path. Most need no allocation.
+type OverlayPath = SmallVec<[u8; 48]>;
+
+fn path_text(path: &OverlayPath) -> &str {
+    text::of(path).expect("paths are UTF-8")
+}
+
 /// The state of one node after one transaction.
 struct OverlayEntry {
     zxid: Zxid,
     hash: u64,
     /// Set only in the newest entry of a path.
-    path: Option<Box<str>>,
+    path: Option<OverlayPath>,
     /// The number of the previous entry for the same path.
     before: Option<u64>,
     /// `None` if the node is deleted.
@@ -113,7 +122,7 @@ impl OverlayQueue {
 
     fn is_of(&self, number: u64, hash: u64, path: &str) -> bool {
         let step = self.get(number);
-        step.hash == hash && step.path.as_deref() == Some(path)
+        step.hash == hash && step.path.as_deref() == Some(path.as_bytes())
     }
 }
 
@@ -174,7 +183,7 @@ impl Overlay {
         let path = before.and_then(|before| steps.get_mut(before).path.take()).unwrap_or_else(|| {
             newest.insert_unique(hash, number, |other| steps.get(*other).hash);
             sorted.as_mut().map(|sorted| sorted.insert(path.into()));
-            path.into()
+            OverlayPath::from_slice(path.as_bytes())
         });
         let step = OverlayEntry { zxid, hash, path: Some(path), before, node };
         if let Some(session) = step.session() {
@@ -245,11 +254,12 @@ impl Overlay {
     fn forget_path(&mut self, step: &OverlayEntry, number: u64) {
         if let Some(path) = &step.path {
             self.newest.find_entry(step.hash, |newest| *newest == number).expect("an entry that holds its path is indexed").remove();
-            self.sorted.as_mut().map(|sorted| sorted.remove(path));
+            self.sorted.as_mut().map(|sorted| sorted.remove(path_text(path)));
         }
     }
 
     /// Removes a dropped entry from its session's list. `pop` selects the end at which it is.
+    #[inline]
     fn forget_owned(&mut self, step: &OverlayEntry, pop: fn(&mut VecDeque<u64>) -> Option<u64>) {
         let Some(session) = step.session() else { return };
         let numbers = self.owned.get_mut(&session).expect("every entry of a session is indexed");
@@ -267,7 +277,8 @@ impl Overlay {
     /// Returns the paths at or below `root` that have an entry, in order.
     fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
         let Overlay { steps, sorted, .. } = self;
-        let sorted = sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| step.path.clone()).collect());
+        let sorted =
+            sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| Some(path_text(step.path.as_ref()?).into())).collect());
         // '0' comes right after '/'.
         let (from, to) = (format!("{root}/"), format!("{root}0"));
         let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
@@ -294,7 +305,7 @@ impl Overlay {
     /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their number.
     pub fn owned_by(&self, session: i64) -> Vec<String> {
         let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
-        let mut paths: Vec<String> = steps.filter_map(|step| step.path.as_deref().map(str::to_owned)).collect();
+        let mut paths: Vec<String> = steps.filter_map(|step| Some(path_text(step.path.as_ref()?).to_owned())).collect();
         paths.sort_unstable();
         paths
     }

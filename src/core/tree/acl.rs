@@ -205,11 +205,18 @@ impl AclTable {
 
     /// Frees about `bytes` of unreferenced ACLs, or returns false if there are none. Called between transactions. The work is bounded
     /// because one transaction can leave gigabytes unreferenced.
+    #[inline]
     pub(super) fn free_unused(&mut self, lists: &mut AclLists, bytes: usize) -> bool {
         if self.unused.is_empty() {
             self.allowance_bytes = 0;
             return false;
         }
+        self.free_some(lists, bytes);
+        true
+    }
+
+    #[cold]
+    fn free_some(&mut self, lists: &mut AclLists, bytes: usize) {
         self.allowance_bytes += bytes as isize;
         while let Some(id) = self.unused.pop_if(|_| self.allowance_bytes > 0) {
             if !self.refs.contains(id) || *self.refs.get(id) > 0 {
@@ -223,7 +230,6 @@ impl AclTable {
             self.by_content.remove(*keyed_hash, id);
             lists.set(id, None);
         }
-        true
     }
 
     /// Interns the read-only ACL of `/zookeeper/config`.

@@ -90,22 +90,6 @@ pub struct NodeChange<'t> {
 
 type ArchivedAclOption<'t> = ArchivedOption<ArchivedVec<ArchivedAclRef<'t>>>;
 
-/// Cached parent of the last created node, valid until another stat changes. Siblings are usually created consecutively.
-#[derive(Default)]
-pub(super) struct LastParent {
-    /// Empty if nothing is cached.
-    path: String,
-    number: u32,
-    /// Contribution of the parent's stat to the digest.
-    item: u128,
-}
-
-impl LastParent {
-    fn is(&self, path: &str) -> bool {
-        !path.is_empty() && self.path == path
-    }
-}
-
 /// Context for applying one transaction.
 pub(super) struct TxnApplier<'s, 'o, 't> {
     pub state: &'s mut TreeState,
@@ -118,6 +102,12 @@ pub(super) struct TxnApplier<'s, 'o, 't> {
 impl TreeState {
     /// Applies `txn`, the next transaction of the history. Clears `applied`, then fills it as `want` specifies.
     pub fn apply<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>, want: ApplyOptions) {
+        self.apply_unsettled(txn, applied, want);
+        self.settle();
+    }
+
+    /// Like [`TreeState::apply`], for the transactions of a batch. The caller must then publish or [settle](TreeState::settle) the state.
+    pub(crate) fn apply_unsettled<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>, want: ApplyOptions) {
         let zxid = txn.zxid.to_native();
         assert!(zxid > self.applied(), "transaction {zxid} does not follow the last applied zxid {}", self.applied());
         applied.results.clear();
@@ -151,8 +141,10 @@ impl TreeState {
     }
 
     /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
+    #[inline]
     pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.last_parent.path.clear();
+        self.settle();
+        self.create_run.forget(self.node(node).node().number());
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_sub(sum));
         if let Some((number, due)) = due {
@@ -161,6 +153,7 @@ impl TreeState {
     }
 
     /// Reverses [`TreeState::before_stat_change`] after the stat has changed. Returns the stat's contribution to the digest.
+    #[inline]
     pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) -> u128 {
         let (sum, due) = self.derived(node, path);
         self.digest_with(|all| all.wrapping_add(sum));
@@ -171,18 +164,20 @@ impl TreeState {
     }
 
     /// Returns the stat's contribution to the digest (0 if the digest is disabled) and the node's entry in the reap index.
-    #[inline]
+    #[inline(always)]
     fn derived(&self, node: HeapHandle, path: HashedPath<'_>) -> (u128, Option<(u32, ReapKey)>) {
         let node = self.node(node);
         let extra = node.extra();
         (self.digest().map_or(0, |_| node.stat_item(path, extra.as_ref())), extra.and_then(|extra| due(&node, &extra)))
     }
 
+    #[inline]
     pub(super) fn digest_with(&mut self, change: impl FnOnce(u128) -> u128) {
         self.view.root.digest = self.view.root.digest.map(change);
     }
 
     /// Adds the node's data to the digest. Call after setting the data.
+    #[inline]
     pub(super) fn digest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let node = self.node(spot.handle);
@@ -195,6 +190,7 @@ impl TreeState {
     }
 
     /// Removes the node's data from the digest. Call before replacing or deleting the data.
+    #[inline]
     pub(super) fn undigest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
@@ -237,6 +233,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 self.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), MEMBERSHIP_VERSION)?;
             }
             ArchivedOp::Replace => {
+                self.state.settle();
                 let made = self.state.view.replacement(id, self.zxid, self.time_ms);
                 let result = self.state.take_on(made, self.zxid);
                 self.result(|_| result);
@@ -248,6 +245,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) -> ApplyResult<()> {
+        self.state.settle();
         self.state.check_multi(changes)?;
         let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
         for change in changes {
@@ -319,6 +317,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
         self.state.locate_existing(path).ok_or("node does not exist")
     }
 
+    fn find_with_hints(&mut self, path: &str) -> ApplyResult<NodeLocation> {
+        let TreeState { view, heap, hints, .. } = &mut *self.state;
+        view.root.nodes.find_with_hints(heap.mem(), path, hints).ok_or("node does not exist")
+    }
+
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
         let TreeState { acls, view, .. } = &mut *self.state;
         match acl.as_ref() {
@@ -336,18 +339,16 @@ impl<'t> TxnApplier<'_, '_, 't> {
         parent_creates: u32,
     ) -> ApplyResult<NodeLocation> {
         let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
-        let (hashed, above) = (HashedPath::of(path), HashedPath::of(parent_path));
-        let parent_number = self.parent_number(parent_path)?;
+        let (hashed, parent_number) = (HashedPath::of(path), self.parent_number(parent_path)?);
         let mut spot = self.vacant_location(path, parent_number, parent_creates)?;
         let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
-        self.before_child(parent_number, above);
+        self.state.begin_create(parent_number, parent_path);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = NodeHeader::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
         let (heap, root) = self.state.parts();
-        root.nodes.create(heap, &mut spot, &NodeInit { head, owner, path, data });
+        let created = root.nodes.create(heap, &mut spot, &NodeInit { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
-        let parent = root.nodes.numbered(heap.mem(), parent_number);
-        self.state.last_parent.item = self.state.after_stat_change(parent, above);
+        self.state.create_run.add(created);
         self.state.after_stat_change(spot.handle, hashed);
         self.state.digest_data(spot, hashed);
         if let Some(session) = session {
@@ -362,10 +363,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     /// Returns the number of the node at `path`, assigning one if necessary. Clients cannot observe the assignment.
     fn parent_number(&mut self, path: &str) -> ApplyResult<u32> {
-        if self.state.last_parent.is(path) {
-            return Ok(self.state.last_parent.number);
+        if let Some(number) = self.state.create_run.number_of(path) {
+            return Ok(number);
         }
-        let mut spot = self.find(path)?;
+        let mut spot = self.find_with_hints(path)?;
         let (heap, root) = self.state.parts();
         Ok(root.nodes.number(heap, &mut spot))
     }
@@ -380,19 +381,6 @@ impl<'t> TxnApplier<'_, '_, 't> {
             _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
             _ => Ok(spot),
         }
-    }
-
-    /// Like [`TreeState::before_stat_change`], for a node that is about to gain a child.
-    fn before_child(&mut self, number: u32, parent: HashedPath<'_>) {
-        let state = &mut *self.state;
-        if state.last_parent.is(parent.path) {
-            // It has children, so it is not in the reap index.
-            let item = state.last_parent.item;
-            return state.digest_with(|all| all.wrapping_sub(item));
-        }
-        state.before_stat_change(state.view.root.nodes.numbered(state.heap.mem(), number), parent);
-        state.last_parent.path.push_str(parent.path);
-        state.last_parent.number = number;
     }
 
     /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
@@ -410,7 +398,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
         let path = &*shown;
-        let (hashed, mut spot) = (HashedPath::of(path), self.find(path)?);
+        let (hashed, mut spot) = (HashedPath::of(path), self.find_with_hints(path)?);
         self.state.before_stat_change(spot.handle, hashed);
         self.state.undigest_data(spot, hashed);
         let node = self.state.node(spot.handle).node();

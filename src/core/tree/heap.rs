@@ -14,12 +14,15 @@
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload or
 //!    a different object.
 
+mod memory;
+
+pub use memory::{PrefaultTask, set_prefaulter};
+
 use super::versions::{VersionRef, VersionTracker};
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use memory::{HeapRegion, LargeObject, shadow};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 /// Objects of one size class share 64 KiB chunks.
 const CHUNK_WORDS: usize = 1 << CHUNK_BITS;
@@ -34,6 +37,8 @@ const LEN_BITS: u32 = 10;
 const EMPTY: u64 = 1;
 /// Number of chunks made accessible at a time.
 const STEP_CHUNKS: usize = 64;
+/// From this many chunks on, a growing heap has the pages of its next step allocated in advance.
+const PREFAULT_FROM_CHUNKS: usize = 4 * STEP_CHUNKS;
 /// Number of empty chunks that keep their memory. The others are returned to the operating system.
 const SPARE_CHUNKS: usize = 64;
 /// Chunks released per published version, at one system call each. Bounded because compaction empties all its chunks at the end.
@@ -52,8 +57,6 @@ const LINE_WORDS: usize = 8;
 const PREFETCHED_WORDS_MAX: usize = 256;
 /// Prefetch distance, in objects, while freeing.
 const FREED_AHEAD: usize = 12;
-/// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that mimalloc and the kernel use.
-const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 /// End of a chunk's free list.
 const NO_SLOT: u16 = u16::MAX;
 
@@ -75,145 +78,6 @@ impl HeapHandle {
 
     pub(super) fn is_none(self) -> bool {
         self.0 == 0
-    }
-}
-
-/// The address range of one heap. Pages are allocated on first use.
-struct HeapRegion {
-    base: *mut u64,
-    words: usize,
-    /// Length of the mapping. Less than `words` if the range is not reserved and the mapping grows with the heap.
-    mapped_words: AtomicUsize,
-    /// Large objects that outlived their heap.
-    orphans: Mutex<Vec<LargeObject>>,
-}
-
-/// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
-#[cfg(asan)]
-mod shadow {
-    unsafe extern "C" {
-        fn __asan_poison_memory_region(at: *const u64, bytes: usize);
-        fn __asan_unpoison_memory_region(at: *const u64, bytes: usize);
-    }
-
-    pub fn hide(at: *const u64, words: usize) {
-        // SAFETY: only marks memory that the heap owns, without modifying it.
-        unsafe { __asan_poison_memory_region(at, words * 8) }
-    }
-
-    pub fn show(at: *const u64, words: usize) {
-        // SAFETY: as above.
-        unsafe { __asan_unpoison_memory_region(at, words * 8) }
-    }
-}
-
-#[cfg(not(asan))]
-mod shadow {
-    pub fn hide(_at: *const u64, _words: usize) {}
-
-    pub fn show(_at: *const u64, _words: usize) {}
-}
-
-struct LargeObject {
-    at: *mut u64,
-    words: usize,
-}
-
-// SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules of this module.
-unsafe impl Send for LargeObject {}
-// SAFETY: the value owns the mapping and only its owner unmaps it.
-unsafe impl Send for HeapRegion {}
-// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `HeapReader` can reach.
-unsafe impl Sync for HeapRegion {}
-
-impl HeapRegion {
-    /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
-    fn reserve() -> HeapRegion {
-        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
-        // SAFETY: the kernel writes one rlimit. On failure the initial values remain.
-        unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
-        if limit.rlim_cur != libc::RLIM_INFINITY {
-            return HeapRegion::unreserved();
-        }
-        // SAFETY: `sysconf` only returns numbers.
-        let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
-        let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
-        let words = (machine_words * 2).clamp(1 << 27, 1 << HeapHandle::BITS);
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
-        // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is affected.
-        let base = unsafe { libc::mmap(std::ptr::null_mut(), words * 8, libc::PROT_NONE, flags, -1, 0) };
-        assert!(
-            base != libc::MAP_FAILED,
-            "cannot reserve {} MiB of address space for the tree: {}",
-            words >> 17,
-            std::io::Error::last_os_error()
-        );
-        HeapRegion { base: base.cast(), words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
-    }
-
-    /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that nothing else uses.
-    fn unreserved() -> HeapRegion {
-        let (words, first_words) = (1 << HeapHandle::BITS, STEP_CHUNKS * CHUNK_WORDS);
-        let mut starts = UNRESERVED_ADDRESSES.step_by(words * 8).map(std::ptr::with_exposed_provenance_mut::<u64>);
-        let Some(base) = starts.find(|start| map_at(*start, first_words)) else {
-            panic!("cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
-        };
-        HeapRegion { base, words, mapped_words: AtomicUsize::new(first_words), orphans: Mutex::default() }
-    }
-
-    /// Makes the chunks from `first` on accessible.
-    fn open(&self, first: usize) {
-        let words = STEP_CHUNKS * CHUNK_WORDS;
-        assert!((first * CHUNK_WORDS + words) <= self.words, "the tree is larger than the machine's memory");
-        if first * CHUNK_WORDS == self.mapped_words.load(Ordering::Relaxed) {
-            let is_mapped = map_at(self.base.wrapping_add(first * CHUNK_WORDS), words);
-            assert!(is_mapped, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
-            self.mapped_words.fetch_add(words, Ordering::Relaxed);
-        }
-        // SAFETY: the range lies within the mapping: both grow in steps of the same size.
-        let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
-        assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
-        // A dropped heap may have left these addresses poisoned.
-        shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
-    }
-}
-
-/// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address space limit is reached.
-fn map_at(at: *mut u64, words: usize) -> bool {
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
-    // SAFETY: with MAP_FIXED_NOREPLACE, mmap never replaces an existing mapping, so no existing memory is affected.
-    unsafe { libc::mmap(at.cast(), words * 8, libc::PROT_NONE, flags, -1, 0) == at.cast() }
-}
-
-impl Drop for HeapRegion {
-    fn drop(&mut self) {
-        for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
-            large.free();
-        }
-        // SAFETY: this value owns the mapping, and every reader held an `Arc` of it.
-        unsafe { libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8) };
-    }
-}
-
-impl LargeObject {
-    fn layout(words: usize) -> Layout {
-        Layout::array::<u64>(words).expect("objects are far smaller than memory")
-    }
-
-    fn new(words: usize) -> LargeObject {
-        // SAFETY: the layout is not empty: `alloc_large` has checked that.
-        let at = unsafe { alloc(LargeObject::layout(words)) }.cast::<u64>();
-        if at.is_null() {
-            handle_alloc_error(LargeObject::layout(words));
-        }
-        // SAFETY: the allocation is `words` long. It must be initialized before a slice of it is created.
-        unsafe { at.write_bytes(0, words) };
-        LargeObject { at, words }
-    }
-
-    fn free(self) {
-        // SAFETY: allocated by `new` with this layout, and owned by `self`.
-        unsafe { dealloc(self.at.cast(), LargeObject::layout(self.words)) };
     }
 }
 
@@ -451,10 +315,23 @@ impl Heap {
 
     /// Like [`Heap::alloc_zeroed`], but uses a separate allocation, which compaction never [moves](Heap::is_closed).
     pub(super) fn alloc_large(&mut self, words: usize) -> HeapHandle {
-        assert!(words > 0, "an allocation must not be empty");
+        self.add_large(LargeObject::new(words, 0, &[]))
+    }
+
+    /// Like [`Heap::alloc`], for an object that holds `bytes` at byte `offset`. A large object is then written only once.
+    #[inline]
+    pub(super) fn alloc_holding(&mut self, words: usize, offset: usize, bytes: &[u8]) -> HeapHandle {
+        if words >= SMALL_WORDS {
+            return self.add_large(LargeObject::new(words, offset, bytes));
+        }
+        let handle = self.alloc(words);
+        bytes_mut(self.words_mut(handle))[offset..offset + bytes.len()].copy_from_slice(bytes);
+        handle
+    }
+
+    fn add_large(&mut self, large: LargeObject) -> HeapHandle {
         let handle = self.take(LARGE_WORDS, true);
-        let large = LargeObject::new(words);
-        self.used_words += words;
+        self.used_words += large.words;
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.
         unsafe {
@@ -509,6 +386,9 @@ impl Heap {
         if at as usize == self.chunks.len() {
             if self.chunks.len() == 1 || self.chunks.len().is_multiple_of(STEP_CHUNKS) {
                 self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
+                if self.chunks.len() >= PREFAULT_FROM_CHUNKS {
+                    self.region.prefault(self.chunks.len() + STEP_CHUNKS);
+                }
             }
             self.chunks.push(chunk);
         } else {
@@ -560,7 +440,7 @@ impl Heap {
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
         let stride = chunk.stride as usize;
         if chunk.large {
-            // SAFETY: the slot of a large object holds the address and length that `alloc_large` stored.
+            // SAFETY: the slot of a large object holds the address and length that `add_large` stored.
             let large = unsafe { LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
             self.used_words -= large.words;
             large.free();
@@ -610,11 +490,11 @@ impl Heap {
         }
     }
 
-    /// Populates or releases the memory of an empty chunk. Errors are ignored because the chunk stays usable.
+    /// Populates or releases the memory of an empty chunk.
     fn advise(&self, at: u32, advice: i32) {
         assert_eq!(self.chunks[at as usize].used, 0, "madvise may discard the contents of the chunk");
         // SAFETY: the range is a chunk of this heap that holds no objects.
-        unsafe { libc::madvise(self.at(HeapHandle(u64::from(at) << CHUNK_BITS)).cast(), CHUNK_WORDS * 8, advice) };
+        unsafe { self.region.advise(at as usize, advice) };
     }
 
     /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
@@ -710,7 +590,7 @@ mod tests {
                     drop(held);
                 })
             });
-            versions.give_up(1);
+            versions.retire(1);
             drop(versions.publish(3, ()));
             versions.reclaim(9, |born| *born, &mut doomed);
             if !doomed.is_empty() {

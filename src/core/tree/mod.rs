@@ -19,6 +19,7 @@ mod compaction;
 mod digest;
 mod flip;
 mod heap;
+mod hints;
 pub(crate) mod index;
 #[cfg(test)]
 mod model;
@@ -34,6 +35,7 @@ mod quota_tests;
 mod reap;
 mod removal;
 pub mod replacement;
+mod run;
 mod scrub;
 mod search;
 mod session;
@@ -48,6 +50,8 @@ pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
+pub use heap::{PrefaultTask, set_prefaulter};
+pub(crate) use hints::ParentHints;
 pub use quota::{Quota, QuotaValues};
 pub use scrub::TreeDamage;
 pub(crate) use scrub::TreeScrub;
@@ -79,7 +83,8 @@ pub struct TreeState {
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
     compaction: Option<compaction::CompactionCursor>,
-    last_parent: apply::LastParent,
+    hints: ParentHints,
+    create_run: run::CreateRun,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
 }
@@ -117,7 +122,8 @@ impl TreeState {
             let birth = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
             let (heap, root) = state.parts();
             let mut spot = root.nodes.locate(heap.mem(), path);
-            root.nodes.create(heap, &mut spot, &birth);
+            let added = root.nodes.create(heap, &mut spot, &birth);
+            root.nodes.count_above(heap, parent, added);
             root.data_bytes += path.len() as u64;
             match path {
                 "/zookeeper" => parent = root.nodes.number(heap, &mut spot),
@@ -150,8 +156,8 @@ impl TreeState {
             skipped: 0,
         };
         let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root };
-        let (reap, long_data, last_parent) = Default::default();
-        TreeState { heap, view, acls: table, reap, long_data, compaction: None, last_parent, admissions: BTreeMap::new() }
+        let (reap, long_data, hints, create_run) = Default::default();
+        TreeState { heap, view, acls: table, reap, long_data, compaction: None, hints, create_run, admissions: BTreeMap::new() }
     }
 
     /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.
@@ -167,6 +173,7 @@ impl TreeState {
 
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
+        self.settle();
         Arc::new(TreeView {
             reader: self.heap.publish(),
             acls: self.view.acls.clone(),

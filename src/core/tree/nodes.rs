@@ -11,6 +11,7 @@
 //! This module knows nothing of transactions. An operation that would break the tree's structure panics.
 
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
+use super::hints::ParentHints;
 use super::ordered::{BTreeIter, HeapBTree};
 use super::path;
 use super::table::{RECORD_WORDS, RecordTable};
@@ -170,6 +171,7 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     match one.len() {
         4..8 => one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk(),
         8..=16 => one.first_chunk::<8>() == other.first_chunk() && one.last_chunk::<8>() == other.last_chunk(),
+        17..=32 => one.first_chunk::<16>() == other.first_chunk() && one.last_chunk::<16>() == other.last_chunk(),
         _ => one == other,
     }
 }
@@ -352,6 +354,26 @@ impl NodeStore {
         Some(self.locate(mem, path)).filter(|spot| !spot.handle.is_none())
     }
 
+    /// Like [`NodeStore::find`], but faster for a path whose parent is among the `hints`, to which it adds that parent.
+    #[inline]
+    pub(super) fn find_with_hints(self, mem: HeapRef<'_>, path: &str, hints: &mut ParentHints) -> Option<NodeLocation> {
+        let key = self.key(path);
+        let is_it = |handle| {
+            let node = NodeBlock::at(mem, handle);
+            let (name, parent) = (node.name_bytes(), node.parent());
+            let Some((prefix, last)) = path.len().checked_sub(name.len()).map(|at| path.as_bytes().split_at(at)) else { return false };
+            if let Some(known) = hints.get(parent) {
+                return known.len() == prefix.len() && is_same(known, prefix) && is_same(last, name);
+            }
+            let is_at = self.is_at(mem, handle, path);
+            if is_at {
+                hints.insert(parent, prefix);
+            }
+            is_at
+        };
+        self.index.find(mem, key, is_it).map(|handle| NodeLocation { handle, key })
+    }
+
     /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
     /// prefetched in groups.
     pub(super) fn child_locations<'a>(
@@ -446,28 +468,24 @@ impl NodeStore {
         assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
         let name_start = if name.len() < 255 { 1 } else { 5 };
         let name_end = name_start + name.len();
-        let handle = heap.alloc(fields.words() + (name_end + data_bytes).div_ceil(8));
+        let words = fields.words() + (name_end + data_bytes).div_ceil(8);
+        let handle = heap.alloc_holding(words, 8 * fields.words() + name_end, data.unwrap_or_default());
         let rest = fields.write(heap.words_mut(handle), data);
         rest[0] = name.len().min(255) as u8;
         if name_start > 1 {
             rest[1..name_start].copy_from_slice(&(name.len() as u32).to_le_bytes());
         }
         rest[name_start..name_end].copy_from_slice(name.as_bytes());
-        rest[name_end..name_end + data_bytes].copy_from_slice(data.unwrap_or_default());
         handle
     }
 
-    /// Sets the parent of a stored node, in its block and its record. Returns the node's number, assigning one first if it `needs` one.
-    pub(super) fn adopt(&mut self, heap: &mut Heap, node: HeapHandle, parent: u32, needs: bool) -> u32 {
-        let mut fields = NodeHeader { parent, ..NodeBlock::at(heap.mem(), node).fields() };
-        if needs && fields.number == NONE {
-            fields.number = self.add_extra(heap, node, &fields);
-        }
-        heap.words_mut(node)[2] = fields.relations();
-        if fields.number != NONE {
-            self.change_extra(heap, fields.number, |extra| extra.parent = parent);
-        }
-        fields.number
+    /// Gives a stored node an assigned `number` that has no node, in place of any that it has.
+    pub(super) fn renumber(&mut self, heap: &mut Heap, node: HeapHandle, number: u32) {
+        let fields = NodeBlock::at(heap.mem(), node).fields();
+        let plain = NodeExtra { pzxid: fields.czxid, node, parent: fields.parent, ..NodeExtra::default() };
+        let record = self.extra(heap.mem(), fields.number).inspect(|_| self.extras.remove(heap, fields.number)).unwrap_or(plain);
+        self.change_extra(heap, number, |extra| *extra = record);
+        heap.words_mut(node)[2] = NodeHeader { number, ..fields }.relations();
     }
 
     /// Returns the location of a stored node that has this path.
@@ -481,8 +499,16 @@ impl NodeStore {
         self.len += 1;
     }
 
-    /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number.
-    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut NodeLocation, birth: &NodeInit<'_>) {
+    /// Fills the empty index with the [`super::trie::entry`] of every node.
+    pub(super) fn index_all(&mut self, heap: &mut Heap, mut entries: Vec<u64>) {
+        entries.sort_unstable();
+        self.index.fill(heap, &entries);
+        self.len = entries.len() as u64;
+    }
+
+    /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number. Returns the node's totals,
+    /// which the caller must pass to [`NodeStore::count_above`].
+    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut NodeLocation, birth: &NodeInit<'_>) -> SubtreeTotals {
         let NodeInit { head, owner, path, data } = birth;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
@@ -497,11 +523,19 @@ impl NodeStore {
         let mut children = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
         let new = SubtreeTotals::of_node(path, data.map_or(0, <[u8]>::len));
-        let recount = |below: SubtreeTotals| below.plus(new);
-        self.update_ancestors(heap, parent, recount, |extra| {
+        self.change_extra(heap, parent, |extra| {
             (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
-            extra.creates = extra.creates.wrapping_add(1);
+            (extra.creates, extra.below) = (extra.creates.wrapping_add(1), extra.below.plus(new));
         });
+        new
+    }
+
+    /// Adds the totals of new children of `parent` to its ancestors.
+    pub(super) fn count_above(&mut self, heap: &mut Heap, parent: u32, added: SubtreeTotals) {
+        if parent != ROOT {
+            let above = NodeExtra::read(self.extras.get(heap.mem(), parent)).parent;
+            self.update_ancestors(heap, above, |below| below.plus(added), |_| ());
+        }
     }
 
     /// Applies `change` to the parent's record, and `recount` to the descendant totals of the parent and all its ancestors.
@@ -551,13 +585,12 @@ impl NodeStore {
         let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
         let words = fields.words() + (name_end + data_bytes).div_ceil(8);
         // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
-        let handle = heap.alloc(if words <= room && words > room / 2 { room } else { words });
+        let words = if words <= room && words > room / 2 { room } else { words };
+        let handle = heap.alloc_holding(words, 8 * fields.words() + name_end, data.flatten().unwrap_or_default());
         let (from, to) = heap.pair(old, handle);
         let from = NodeBlock { words: from };
-        let data = data.unwrap_or(from.data());
-        let rest = fields.write(to, data);
-        rest[..name_end].copy_from_slice(&from.rest()[..name_end]);
-        rest[name_end..name_end + data_bytes].copy_from_slice(data.unwrap_or_default());
+        let kept_bytes = if data.is_some() { name_end } else { name_end + data_bytes };
+        fields.write(to, data.unwrap_or_else(|| from.data()))[..kept_bytes].copy_from_slice(&from.rest()[..kept_bytes]);
         self.index.replace(heap, spot.key, old, handle);
         if fields.number != NONE {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);

@@ -98,6 +98,11 @@ fn is_less(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
+/// Returns the shortest prefix of `first` that is greater than `last`.
+fn shortest_separator<'k>(last: &[u8], first: &'k [u8]) -> &'k [u8] {
+    &first[..=last.iter().zip(first).take_while(|(a, b)| a == b).count()]
+}
+
 impl<'a> BTreeBlock<'a> {
     #[inline]
     fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
@@ -135,7 +140,7 @@ impl<'a> BTreeBlock<'a> {
     /// Returns the separator key between this block and the next. For leaves it is the shortest possible.
     fn separator(&self, next: &BTreeBlock<'a>) -> &'a [u8] {
         let (last, first) = (self.entry(self.last).key, next.entry(0).key);
-        if self.level > 0 { first } else { &first[..=last.iter().zip(first).take_while(|(a, b)| a == b).count()] }
+        if self.level > 0 { first } else { shortest_separator(last, first) }
     }
 
     /// Returns the offset of the first entry not less than `key`, or the end of the block.
@@ -321,6 +326,41 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
         }
         iter
     }
+}
+
+impl HeapBTree<false> {
+    /// Builds a set from distinct keys in ascending order.
+    pub(super) fn of_sorted<'k>(heap: &mut Heap, keys: impl Iterator<Item = &'k [u8]>) -> HeapBTree<false> {
+        let (mut blocks, mut level) = (fill_level(heap, 0, keys.map(|key| (key, None))), 0);
+        while blocks.len() > 1 {
+            level += 1;
+            blocks = fill_level(heap, level, blocks.into_iter().map(|(key, block)| (key, Some(block.bits()))));
+        }
+        HeapBTree { top: blocks.first().map_or(HeapHandle::NONE, |(_, block)| *block) }
+    }
+}
+
+/// Packs sorted entries into full blocks. Returns each block with its key for the level above.
+fn fill_level<'k>(
+    heap: &mut Heap,
+    level: u8,
+    entries: impl Iterator<Item = (&'k [u8], Option<u64>)>,
+) -> SmallVec<[(&'k [u8], HeapHandle); 1]> {
+    let mut packed = SmallVec::<[u8; 256]>::new();
+    let (mut blocks, mut count, mut last, mut separator, mut previous) = (SmallVec::new(), 0, 0, &[][..], &[][..]);
+    for (key, value) in entries {
+        let size = entry_bytes(key, value.is_some());
+        if packed.len() + size > BLOCK_BYTES && count >= SPLIT_ENTRIES_MIN {
+            blocks.push((separator, make(heap, level, &packed, last)));
+            packed.clear();
+            (count, separator) = (0, if level > 0 { key } else { shortest_separator(previous, key) });
+        }
+        (count, last, previous) = (count + 1, packed.len(), key);
+        packed.resize(last + size, 0);
+        put(&mut packed[last..], key, store_if_long(heap, key), value);
+    }
+    blocks.extend((count > 0).then(|| (separator, make(heap, level, &packed, last))));
+    blocks
 }
 
 /// Iterator returned by [`HeapBTree::iter`].

@@ -31,6 +31,11 @@ pub(super) fn is_stats(path: &str) -> bool {
     subtree(path, STATS).is_some()
 }
 
+/// Returns whether `path` is a limits node, which defines a quota.
+pub(super) fn is_limits(path: &str) -> bool {
+    subtree(path, LIMITS).is_some()
+}
+
 /// The contents of a limits or stats node: node count and data bytes. An absent value is -1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QuotaValues {
@@ -233,6 +238,7 @@ impl TreeState {
     /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
     pub(super) fn recount(&mut self, spot: NodeLocation, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
+        self.settle();
         let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
         self.set_stats(spot, &QuotaValues { count, bytes, ..QuotaValues::NONE });
     }

@@ -42,6 +42,7 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
 
 impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     pub(super) fn new(step: &'a mut TxnApplier<'s, 'o, 't>) -> Self {
+        step.state.settle();
         Removal { step, pending: Vec::new(), uncounted: PendingQuotaUsage::default(), owned: SmallVec::new(), ends_session: false }
     }
 
@@ -147,6 +148,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         }
         state.before_stat_change(spot.handle, hashed);
         state.undigest_data(spot, hashed);
+        state.hints.remove(number);
         let (heap, root) = state.parts();
         root.nodes.remove(heap, spot);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;

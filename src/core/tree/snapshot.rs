@@ -15,6 +15,7 @@
 //!
 //! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
 
+mod link;
 mod load;
 mod siblings;
 mod walk;

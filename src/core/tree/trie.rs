@@ -48,7 +48,8 @@ fn child_index(hash: u64, taken: u32) -> usize {
     (hash << taken >> (64 - BITS)) as usize
 }
 
-fn entry(hash: u64, node: HeapHandle) -> u64 {
+/// Returns the bucket entry for a node. Entries sort by hash.
+pub(super) fn entry(hash: u64, node: HeapHandle) -> u64 {
     hash >> HeapHandle::BITS << HeapHandle::BITS | node.bits()
 }
 
@@ -95,6 +96,11 @@ fn bucket_words(len: usize) -> usize {
     (len + 2).next_multiple_of(4) - 1
 }
 
+/// Returns whether one bucket at `place` may hold `len` entries that share `bits`.
+fn fits(len: usize, bits: u32, place: BucketLocation) -> bool {
+    len <= if bits == place.taken { LAST_BUCKET_MAX } else { BUCKET_MAX } || bits == SPLIT_BITS_MAX
+}
+
 fn make(heap: &mut Heap, bits: u32, entries: &[u64]) -> HeapHandle {
     let handle = heap.alloc(bucket_words(entries.len()));
     let words = heap.words_mut(handle);
@@ -109,6 +115,31 @@ impl Trie {
         let root = heap.alloc(WAYS);
         heap.words_mut(root)[..WAYS].fill(empty);
         Trie { root }
+    }
+
+    /// Fills a new trie with sorted entries.
+    pub(super) fn fill(&mut self, heap: &mut Heap, entries: &[u64]) {
+        let empty = self.bucket(heap.mem(), 0);
+        assert_eq!(heap.mem().words(empty)[0], head(0, 0), "the trie is new");
+        Trie::fill_prefix(heap, BucketLocation { inner: self.root, taken: BITS, bucket: empty }, 0, 0, entries);
+        heap.retire(empty);
+    }
+
+    /// Builds the buckets for the `entries` whose hashes start with the first `bits` of `prefix`.
+    fn fill_prefix(heap: &mut Heap, place: BucketLocation, prefix: u64, bits: u32, entries: &[u64]) {
+        if fits(entries.len(), bits, place) {
+            let bucket = make(heap, bits, entries);
+            Trie::link_bucket(heap, place, prefix, bits, bucket);
+        } else if bits == place.taken {
+            let inner = heap.alloc(WAYS);
+            heap.words_mut(place.inner)[child_index(prefix, place.taken - BITS)] = inner.bits();
+            Trie::fill_prefix(heap, BucketLocation { inner, taken: place.taken + BITS, ..place }, prefix, bits, entries);
+        } else {
+            let next = 1 << (63 - bits);
+            let (low, high) = entries.split_at(entries.partition_point(|entry| entry & next == 0));
+            Trie::fill_prefix(heap, place, prefix, bits + 1, low);
+            Trie::fill_prefix(heap, place, prefix | next, bits + 1, high);
+        }
     }
 
     #[inline]
@@ -208,8 +239,7 @@ impl Trie {
             let place = self.make_path_mut(heap, hash);
             let words = heap.mem().words(place.bucket);
             let (len, bits) = (entries(words).len(), bits(words));
-            let most = if bits == place.taken { LAST_BUCKET_MAX } else { BUCKET_MAX };
-            if len + more <= most || bits == SPLIT_BITS_MAX {
+            if fits(len + more, bits, place) {
                 let bucket = heap.make_mut(place.bucket, bucket_words(len + more));
                 if bucket != place.bucket {
                     Trie::link_bucket(heap, place, hash, bits, bucket);

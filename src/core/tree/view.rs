@@ -3,6 +3,7 @@
 
 use super::acl::AclLists;
 use super::heap::{HeapHandle, HeapReader};
+use super::hints::ParentHints;
 use super::nodes::{NONE, NodeBlock, NodeExtra, NodeStore};
 use super::owner::NodeOwner;
 use super::path::HashedPath;
@@ -55,6 +56,12 @@ impl TreeView {
     /// Returns the node at `path`. Any string is accepted; an invalid path matches no node.
     pub fn find(&self, path: &str) -> Option<NodeRef<'_>> {
         self.root.nodes.find(self.reader.mem(), path).map(|spot| self.node(spot.handle))
+    }
+
+    /// Like [`TreeView::find`]. All `hints` must come from this view.
+    #[inline]
+    pub(crate) fn find_with_hints(&self, path: &str, hints: &mut ParentHints) -> Option<NodeRef<'_>> {
+        self.root.nodes.find_with_hints(self.reader.mem(), path, hints).map(|spot| self.node(spot.handle))
     }
 
     /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
@@ -210,9 +217,15 @@ impl<'a> NodeRef<'a> {
 
     /// Returns the stat as clients see it: cversion counts child creations and deletions, and only an ephemeral node has an owner.
     pub fn stat(&self) -> Stat {
+        self.stat_with_internals().0
+    }
+
+    /// Returns the stat, [`NodeRef::creates`] and [`NodeRef::owner`].
+    #[inline(always)]
+    pub(crate) fn stat_with_internals(&self) -> (Stat, u32, i64) {
         let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| NodeExtra { pzxid: self.czxid(), ..NodeExtra::default() }));
         let children = extra.count as i32;
-        Stat {
+        let stat = Stat {
             czxid: node.czxid.into(),
             mzxid: node.mzxid.into(),
             ctime: node.ctime_ms,
@@ -224,7 +237,8 @@ impl<'a> NodeRef<'a> {
             data_length: self.node.data_bytes() as i32,
             num_children: children,
             pzxid: extra.pzxid.into(),
-        }
+        };
+        (stat, extra.creates, extra.owner)
     }
 
     /// Returns the data length, or 0 for null data.
@@ -335,11 +349,13 @@ impl<'a> NodeRef<'a> {
     }
 
     /// Returns the stat's contribution to the digest. `extra` must be this node's record.
+    #[inline]
     pub(super) fn stat_item(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> u128 {
         digest::stat_item(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
     }
 
     /// Returns the data's contribution to the digest. It is 0 for quota stats nodes, which the server updates in place.
+    #[inline]
     pub(super) fn data_item(&self, path: HashedPath<'_>) -> u128 {
         if quota::is_stats(path.path) { 0 } else { digest::data_item(path.hash, self.data()) }
     }

@@ -1,6 +1,8 @@
 //! Measures this process's memory use and limit, and returns free memory to the system. A value that the kernel does not report is 0.
 
 use super::{cgroup, sys};
+use falconer_core::tree::{self, PrefaultTask};
+use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -9,6 +11,9 @@ const RELEASE_EVERY: Duration = Duration::from_millis(750);
 
 /// With up to this much memory, what a busy server frees within a second could exhaust it.
 const EAGER_RELEASE_BYTES_MAX: u64 = 1 << 30;
+
+/// A task that waits longer comes too late.
+const PREFAULT_TASKS_MAX: usize = 2;
 
 /// Starts the thread that returns free memory to the system. Without it a core would do that work and delay its clients, and an idle server
 /// would never release memory.
@@ -23,6 +28,21 @@ pub fn release_regularly() -> io::Result<()> {
         }
     };
     thread::Builder::new().name("memory".into()).spawn(release).map(drop)
+}
+
+/// Starts the thread that allocates pages ahead of growing trees, if it can run beside them.
+pub(crate) fn start_prefaulting() -> io::Result<()> {
+    if thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1) {
+        let (sender, tasks) = mpsc::sync_channel(PREFAULT_TASKS_MAX);
+        thread::Builder::new().name("prefault".into()).spawn(move || tasks.into_iter().for_each(PrefaultTask::run))?;
+        tree::set_prefaulter(Some(sender));
+    }
+    Ok(())
+}
+
+/// Ends that thread.
+pub(crate) fn stop_prefaulting() {
+    tree::set_prefaulter(None);
 }
 
 /// Returns the machine's memory, or the lowest cgroup limit of this process if that is less.

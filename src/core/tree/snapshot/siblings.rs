@@ -1,77 +1,156 @@
-//! Groups the nodes of a snapshot by parent and sorts each group by name.
+//! The pass over all nodes of a snapshot: sorts the children of each parent, and computes everything that depends on their paths.
 //!
-//! A snapshot lists nodes in hash order, so siblings are scattered over the whole heap. Every pass over them prefetches ahead, and the
-//! groups are independent, so the caller may sort them on several threads.
+//! A snapshot lists nodes in hash order, so siblings are scattered over the whole heap, and reading them takes most of the load time. The
+//! pass therefore prefetches, and only reads the tree, so that the caller can run its jobs on several threads.
 
-use crate::tree::TreeView;
 use crate::tree::heap::{HeapHandle, HeapRef};
-use crate::tree::nodes::NodeBlock;
+use crate::tree::nodes::{NodeBlock, ROOT, SubtreeTotals};
+use crate::tree::path::{self, HashedPath};
+use crate::tree::trie::{self, NODE_LINES};
+use crate::tree::{TreeView, digest, quota};
 
 /// Prefetch distance, in nodes.
-pub(super) const AHEAD: usize = 12;
+const AHEAD: usize = 12;
 /// Cache lines that hold a node's header and a short name.
 const NAME_LINES: usize = 2;
-/// Number of nodes that one job sorts, unless a single parent has more children.
+/// Number of nodes from which a job takes no further parent.
 const NODES_PER_JOB: usize = if cfg!(test) { 5 } else { 1 << 16 };
 
 /// A unit of work that is independent of all others in its list.
 pub type LoadJob<'a> = Box<dyn FnOnce() + Send + 'a>;
 
-/// A node that is stored but not yet linked to its parent.
-#[derive(Clone, Copy)]
-pub(super) struct UnlinkedNode {
+/// The number of a parent, and how many children it has.
+pub(super) struct Family {
     pub parent: u32,
-    pub slot: u32,
-    pub node: HeapHandle,
+    pub count: usize,
 }
 
-/// Sorts `nodes` by parent and name. Returns false if two siblings have the same name.
-pub(super) fn sort(tree: &TreeView, nodes: &mut [UnlinkedNode], run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> bool {
-    nodes.sort_unstable_by_key(|node| node.parent);
-    // Each part ends with a whole group, and has a flag that its job sets if all names differ.
-    let (mut parts, mut rest) = (Vec::new(), nodes);
-    while let Some(last) = rest[..rest.len().min(NODES_PER_JOB)].last().map(|node| node.parent) {
-        let (part, after) = rest.split_at_mut(rest.partition_point(|node| node.parent <= last));
-        parts.push((part, false));
-        rest = after;
+/// The result of one job.
+#[derive(Default)]
+pub(super) struct SiblingSummary {
+    /// Each parent's number, with the totals of its children.
+    pub children: Vec<(u32, SubtreeTotals)>,
+    /// The names of those children in order, each followed by a slash.
+    pub names: Vec<u8>,
+    /// Total size of the paths and the data.
+    pub bytes: u64,
+    /// The nodes' part of the digest, without the stats of those in `registered`.
+    pub digest: u128,
+    /// Entries for `TreeState::long_data`.
+    pub long_data: Vec<((u64, u64), u128)>,
+    /// The nodes that have an owner or define a quota.
+    pub registered: Vec<HeapHandle>,
+}
+
+/// `entries` starts with the handles of the children of all `families`, which are replaced by their entries for the path index. Returns
+/// `None` if two siblings have the same name.
+pub(super) fn summarize(
+    tree: &TreeView,
+    mut families: &[Family],
+    mut entries: &mut [u64],
+    run_all: impl FnOnce(Vec<LoadJob<'_>>),
+) -> Option<Vec<SiblingSummary>> {
+    let mut parts = Vec::new();
+    while !families.is_empty() {
+        let mut nodes = 0;
+        let last = families.iter().position(|family| {
+            nodes += family.count;
+            nodes >= NODES_PER_JOB
+        });
+        let part = families.split_off(..last.map_or(families.len(), |last| last + 1))?;
+        parts.push((part, entries.split_off_mut(..nodes)?, None));
     }
     let jobs = parts
         .iter_mut()
-        .map(|(part, are_distinct)| -> LoadJob<'_> { Box::new(move || *are_distinct = sort_groups(tree.reader.mem(), part)) });
+        .map(|(families, entries, summary)| -> LoadJob<'_> { Box::new(move || *summary = SiblingSummary::of(tree, families, entries)) });
     run_all(jobs.collect());
-    parts.iter().all(|(_, are_distinct)| *are_distinct)
+    parts.into_iter().map(|(_, _, summary)| summary).collect()
 }
 
-fn sort_groups(mem: HeapRef<'_>, nodes: &mut [UnlinkedNode]) -> bool {
-    let mut keyed = Vec::new();
-    nodes.chunk_by_mut(|a, b| a.parent == b.parent).all(|siblings| siblings.len() == 1 || sort_siblings(mem, siblings, &mut keyed))
+/// Returns the index entry and the summary of the root, which is no node's child.
+pub(super) fn summarize_root(tree: &TreeView) -> (u64, SiblingSummary) {
+    let mut summary = SiblingSummary::default();
+    (summary.add(tree, tree.root.nodes.numbered(tree.reader.mem(), ROOT), path::ROOT), summary)
 }
 
-/// Compares a contiguous copy of the eight bytes after the names' common prefix, and whole names only where those are equal.
-fn sort_siblings(mem: HeapRef<'_>, siblings: &mut [UnlinkedNode], keyed: &mut Vec<(u64, UnlinkedNode)>) -> bool {
-    let name = |node: &UnlinkedNode| NodeBlock::at(mem, node.node).name_bytes();
-    let first = name(&siblings[0]);
+impl SiblingSummary {
+    fn of(tree: &TreeView, families: &[Family], mut entries: &mut [u64]) -> Option<SiblingSummary> {
+        let (mem, nodes) = (tree.reader.mem(), tree.root.nodes);
+        let (mut summary, mut sorted, mut path) = (SiblingSummary::default(), Vec::new(), String::new());
+        for &Family { parent, count } in families {
+            let siblings = entries.split_off_mut(..count)?;
+            if !sort_by_name(mem, siblings, &mut sorted) {
+                return None;
+            }
+            path.clear();
+            if parent != ROOT {
+                nodes.push_path(mem, NodeBlock::at(mem, nodes.numbered(mem, parent)), &mut path);
+            }
+            path.push('/');
+            let (name_start, mut totals) = (path.len(), SubtreeTotals::default());
+            for (entry, handle) in siblings.iter_mut().zip(prefetched(mem, &sorted, NODE_LINES + 1, |(_, handle)| *handle)) {
+                let node = NodeBlock::at(mem, handle);
+                path.truncate(name_start);
+                path.push_str(node.name());
+                summary.names.extend_from_slice(&path.as_bytes()[name_start..]);
+                summary.names.push(b'/');
+                totals = totals.plus(SubtreeTotals::of_node(&path, node.data_bytes() as usize));
+                *entry = summary.add(tree, handle, &path);
+            }
+            summary.children.push((parent, totals));
+        }
+        summary.names.shrink_to_fit();
+        Some(summary)
+    }
+
+    /// Adds a node and returns its entry for the path index.
+    fn add(&mut self, tree: &TreeView, handle: HeapHandle, path: &str) -> u64 {
+        let (node, key, hashed) = (tree.node(handle), tree.root.nodes.key(path), HashedPath::of(path));
+        let (extra, has_digest) = (node.extra(), tree.digest().is_some());
+        self.bytes += (path.len() + node.data_bytes()) as u64;
+        if extra.is_some_and(|extra| extra.owner != 0) || quota::is_limits(path) {
+            self.registered.push(handle);
+        } else if has_digest {
+            self.digest = self.digest.wrapping_add(node.stat_item(hashed, extra.as_ref()));
+        }
+        if has_digest {
+            let item = node.data_item(hashed);
+            self.digest = self.digest.wrapping_add(item);
+            if node.data_bytes() >= digest::LONG_DATA_BYTES {
+                self.long_data.push(((key, hashed.hash), item));
+            }
+        }
+        trie::entry(key, handle)
+    }
+}
+
+/// Fills `sorted` with the siblings in name order, and returns whether their names differ. Compares a contiguous copy of the eight bytes
+/// after the names' common prefix, and whole names only where those are equal.
+fn sort_by_name(mem: HeapRef<'_>, siblings: &[u64], sorted: &mut Vec<(u64, HeapHandle)>) -> bool {
+    let name = |node: HeapHandle| NodeBlock::at(mem, node).name_bytes();
+    let nodes = || prefetched(mem, siblings, NAME_LINES, |bits| HeapHandle::of(*bits));
+    let first = name(HeapHandle::of(siblings[0]));
     let mut shared = first.len();
-    for node in prefetched(mem, siblings) {
+    for node in nodes() {
         shared = first[..shared].iter().zip(name(node)).take_while(|(a, b)| a == b).count();
         if shared == 0 {
             break;
         }
     }
-    keyed.clear();
-    keyed.extend(prefetched(mem, siblings).map(|node| (sort_key(&name(node)[shared..]), *node)));
-    keyed.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(one).cmp(name(other))));
-    siblings.iter_mut().zip(&*keyed).for_each(|(place, (_, node))| *place = *node);
-    keyed.windows(2).all(|pair| pair[0].0 != pair[1].0 || name(&pair[0].1) != name(&pair[1].1))
+    sorted.clear();
+    sorted.extend(nodes().map(|node| (sort_key(&name(node)[shared..]), node)));
+    sorted.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(*one).cmp(name(*other))));
+    sorted.windows(2).all(|pair| pair[0].0 != pair[1].0 || name(pair[0].1) != name(pair[1].1))
 }
 
-fn prefetched<'n>(mem: HeapRef<'n>, nodes: &'n [UnlinkedNode]) -> impl Iterator<Item = &'n UnlinkedNode> {
-    nodes.iter().take(AHEAD).for_each(|node| mem.prefetch(node.node, NAME_LINES));
-    nodes.iter().enumerate().map(move |(at, node)| {
-        if let Some(ahead) = nodes.get(at + AHEAD) {
-            mem.prefetch(ahead.node, NAME_LINES);
+/// Returns the node of each item, and prefetches `lines` cache lines of the next ones.
+fn prefetched<T>(mem: HeapRef<'_>, items: &[T], lines: usize, node: impl Fn(&T) -> HeapHandle) -> impl Iterator<Item = HeapHandle> {
+    items.iter().take(AHEAD).for_each(|item| mem.prefetch(node(item), lines));
+    items.iter().enumerate().map(move |(at, item)| {
+        if let Some(ahead) = items.get(at + AHEAD) {
+            mem.prefetch(node(ahead), lines);
         }
-        node
+        node(item)
     })
 }
 

@@ -1,0 +1,201 @@
+//! The memory behind a heap: one address range for its chunks, and separate allocations for large objects.
+
+use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
+use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, Mutex};
+
+/// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that mimalloc and the kernel use.
+const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
+
+/// The address range of one heap. Pages are allocated on first use.
+pub(super) struct HeapRegion {
+    pub base: *mut u64,
+    words: usize,
+    /// Length of the mapping. Less than `words` if the range is not reserved and the mapping grows with the heap.
+    mapped_words: AtomicUsize,
+    /// Large objects that outlived their heap.
+    pub orphans: Mutex<Vec<LargeObject>>,
+}
+
+/// Poisons free slots in AddressSanitizer builds, so that accessing one aborts the process.
+#[cfg(asan)]
+pub(super) mod shadow {
+    unsafe extern "C" {
+        fn __asan_poison_memory_region(at: *const u64, bytes: usize);
+        fn __asan_unpoison_memory_region(at: *const u64, bytes: usize);
+    }
+
+    pub fn hide(at: *const u64, words: usize) {
+        // SAFETY: only marks memory that the heap owns, without modifying it.
+        unsafe { __asan_poison_memory_region(at, words * 8) }
+    }
+
+    pub fn show(at: *const u64, words: usize) {
+        // SAFETY: as above.
+        unsafe { __asan_unpoison_memory_region(at, words * 8) }
+    }
+}
+
+#[cfg(not(asan))]
+pub(super) mod shadow {
+    pub fn hide(_at: *const u64, _words: usize) {}
+
+    pub fn show(_at: *const u64, _words: usize) {}
+}
+
+pub(super) struct LargeObject {
+    pub at: *mut u64,
+    pub words: usize,
+}
+
+// SAFETY: the value owns the allocation and only its owner frees it. Writes follow the three rules of `heap`.
+unsafe impl Send for LargeObject {}
+// SAFETY: the value owns the mapping and only its owner unmaps it.
+unsafe impl Send for HeapRegion {}
+// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `HeapReader` can reach.
+unsafe impl Sync for HeapRegion {}
+
+impl HeapRegion {
+    /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
+    pub(super) fn reserve() -> HeapRegion {
+        let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
+        // SAFETY: the kernel writes one rlimit. On failure the initial values remain.
+        unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
+        if limit.rlim_cur != libc::RLIM_INFINITY {
+            return HeapRegion::unreserved();
+        }
+        // SAFETY: `sysconf` only returns numbers.
+        let (pages, page_bytes) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
+        let machine_words = (pages.max(0) as usize).saturating_mul(page_bytes.max(0) as usize) / 8;
+        let words = (machine_words * 2).clamp(1 << 27, 1 << HeapHandle::BITS);
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        // SAFETY: creates a new mapping at an address of the kernel's choice. No existing memory is affected.
+        let base = unsafe { libc::mmap(std::ptr::null_mut(), words * 8, libc::PROT_NONE, flags, -1, 0) };
+        assert!(
+            base != libc::MAP_FAILED,
+            "cannot reserve {} MiB of address space for the tree: {}",
+            words >> 17,
+            std::io::Error::last_os_error()
+        );
+        HeapRegion { base: base.cast(), words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
+    }
+
+    /// Under `ulimit -v` unused addresses count too, so this maps only the start of a range that nothing else uses.
+    fn unreserved() -> HeapRegion {
+        let (words, first_words) = (1 << HeapHandle::BITS, STEP_CHUNKS * CHUNK_WORDS);
+        let mut starts = UNRESERVED_ADDRESSES.step_by(words * 8).map(std::ptr::with_exposed_provenance_mut::<u64>);
+        let Some(base) = starts.find(|start| map_at(*start, first_words)) else {
+            panic!("cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        };
+        HeapRegion { base, words, mapped_words: AtomicUsize::new(first_words), orphans: Mutex::default() }
+    }
+
+    /// Makes the chunks from `first` on accessible.
+    pub(super) fn open(&self, first: usize) {
+        let words = STEP_CHUNKS * CHUNK_WORDS;
+        assert!((first * CHUNK_WORDS + words) <= self.words, "the tree is larger than the machine's memory");
+        if first * CHUNK_WORDS == self.mapped_words.load(Ordering::Relaxed) {
+            let is_mapped = map_at(self.base.wrapping_add(first * CHUNK_WORDS), words);
+            assert!(is_mapped, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+            self.mapped_words.fetch_add(words, Ordering::Relaxed);
+        }
+        // SAFETY: the range lies within the mapping: both grow in steps of the same size.
+        let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
+        assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        // A dropped heap may have left these addresses poisoned.
+        shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
+    }
+}
+
+impl HeapRegion {
+    /// Populates or releases the memory of one accessible chunk. Errors are ignored because the chunk stays usable.
+    ///
+    /// # Safety
+    /// With `MADV_DONTNEED`, the chunk must hold no objects.
+    pub(super) unsafe fn advise(&self, chunk: usize, advice: i32) {
+        // SAFETY: the range is in this mapping. Populating changes no contents, and the caller vouches for releasing.
+        unsafe { libc::madvise(self.base.add(chunk * CHUNK_WORDS).cast(), CHUNK_WORDS * 8, advice) };
+    }
+
+    /// Has the pages of the step that starts at chunk `first` allocated on another thread, if the host has provided one.
+    pub(super) fn prefault(self: &Arc<Self>, first: usize) {
+        if let Some(prefaulter) = &*PREFAULTER.lock().expect("lock poisoned")
+            && (first + STEP_CHUNKS) * CHUNK_WORDS <= self.words
+        {
+            self.open(first);
+            // Without the task, the heap allocates the pages itself.
+            let _ = prefaulter.try_send(PrefaultTask { region: self.clone(), first });
+        }
+    }
+}
+
+static PREFAULTER: Mutex<Option<SyncSender<PrefaultTask>>> = Mutex::new(None);
+
+/// Sets where all growing trees of this process send their [`PrefaultTask`]s. This never affects results.
+pub fn set_prefaulter(prefaulter: Option<SyncSender<PrefaultTask>>) {
+    *PREFAULTER.lock().expect("lock poisoned") = prefaulter;
+}
+
+/// Allocates the pages that a growing tree needs next, so that its writer takes no page faults.
+pub struct PrefaultTask {
+    region: Arc<HeapRegion>,
+    first: usize,
+}
+
+impl PrefaultTask {
+    pub fn run(self) {
+        // One chunk at a time, because each call blocks changes to the process's mappings.
+        for chunk in self.first..self.first + STEP_CHUNKS {
+            // SAFETY: populating is always allowed.
+            unsafe { self.region.advise(chunk, libc::MADV_POPULATE_WRITE) };
+        }
+    }
+}
+
+/// Maps inaccessible memory at exactly this address. Returns false if it is in use or the address space limit is reached.
+fn map_at(at: *mut u64, words: usize) -> bool {
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
+    // SAFETY: with MAP_FIXED_NOREPLACE, mmap never replaces an existing mapping, so no existing memory is affected.
+    unsafe { libc::mmap(at.cast(), words * 8, libc::PROT_NONE, flags, -1, 0) == at.cast() }
+}
+
+impl Drop for HeapRegion {
+    fn drop(&mut self) {
+        for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
+            large.free();
+        }
+        // SAFETY: this value owns the mapping, and every reader held an `Arc` of it.
+        unsafe { libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8) };
+    }
+}
+
+impl LargeObject {
+    fn layout(words: usize) -> Layout {
+        Layout::array::<u64>(words).expect("objects are far smaller than memory")
+    }
+
+    /// Allocates `words` that hold `bytes` at byte `offset`, and zeros elsewhere.
+    pub(super) fn new(words: usize, offset: usize, bytes: &[u8]) -> LargeObject {
+        let end = offset + bytes.len();
+        assert!(words > 0 && end <= 8 * words, "the bytes fit in an object that is not empty");
+        // SAFETY: the layout is not empty.
+        let at = unsafe { alloc(LargeObject::layout(words)) };
+        if at.is_null() {
+            handle_alloc_error(LargeObject::layout(words));
+        }
+        // SAFETY: the three ranges make up the new allocation, which must be initialized before a slice of it is created.
+        unsafe {
+            at.write_bytes(0, offset);
+            at.add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+            at.add(end).write_bytes(0, 8 * words - end);
+        }
+        LargeObject { at: at.cast(), words }
+    }
+
+    pub(super) fn free(self) {
+        // SAFETY: allocated by `new` with this layout, and owned by `self`.
+        unsafe { dealloc(self.at.cast(), LargeObject::layout(self.words)) };
+    }
+}

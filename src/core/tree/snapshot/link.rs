@@ -1,0 +1,185 @@
+//! Makes a tree of the nodes that a snapshot has stored: builds the child lists, subtree totals, path index and digest.
+//!
+//! Only `siblings` reads every node, on any number of threads. The steps here read parents and compact arrays.
+
+use super::load::LoadResult;
+use super::siblings::{self, Family, LoadJob, SiblingSummary};
+use crate::id_map::IdMap;
+use crate::tree::TreeState;
+use crate::tree::heap::HeapHandle;
+use crate::tree::nodes::{NodeBlock, NodeExtra, NodeHeader, ROOT};
+use crate::tree::ordered::HeapBTree;
+use crate::tree::owner::NodeOwner;
+use crate::tree::path::HashedPath;
+use falconer_wire::zxid::Zxid;
+
+const NOT_CONNECTED: &str = "nodes are not connected to the root";
+const SAME_SLOT: &str = "two nodes have the same slot";
+
+struct UnlinkedNode {
+    /// The parent's number.
+    parent: u32,
+    slot: u32,
+    node: HeapHandle,
+}
+
+/// The nodes that are stored but not yet linked. Each has its parent's final number, even if the parent's record has not arrived.
+#[derive(Default)]
+pub(super) struct UnlinkedNodes {
+    /// Node numbers by slot, for the nodes that have or had children.
+    numbers: IdMap<u32, u32>,
+    has_root: bool,
+    /// Every node but the root.
+    nodes: Vec<UnlinkedNode>,
+}
+
+impl UnlinkedNodes {
+    /// `state` must be empty.
+    pub fn new(state: &mut TreeState) -> UnlinkedNodes {
+        let mut nodes = UnlinkedNodes::default();
+        assert_eq!(nodes.number_of(state, ROOT), ROOT);
+        nodes
+    }
+
+    pub fn len(&self) -> usize {
+        self.nodes.len() + usize::from(self.has_root)
+    }
+
+    /// Returns the number for the node in `slot`. The first call assigns it, with a record that has no node yet.
+    pub fn number_of(&mut self, state: &mut TreeState, slot: u32) -> u32 {
+        let (heap, root) = state.parts();
+        *self.numbers.entry(slot).or_insert_with(|| root.nodes.add_extra(heap, HeapHandle::NONE, &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT)))
+    }
+
+    /// Like [`UnlinkedNodes::number_of`], for the node itself. The caller must enter it in the record.
+    pub fn claim_number(&mut self, state: &mut TreeState, slot: u32) -> LoadResult<u32> {
+        let number = self.number_of(state, slot);
+        if record(state, number).node.is_none() { Ok(number) } else { Err(SAME_SLOT) }
+    }
+
+    pub fn push(&mut self, slot: u32, parent: u32, node: HeapHandle) {
+        match slot {
+            ROOT => self.has_root = true,
+            _ => self.nodes.push(UnlinkedNode { parent, slot, node }),
+        }
+    }
+
+    /// Links and indexes all nodes. `run_all`: see [`super::SnapshotLoader::finish_with`].
+    pub fn link(self, state: &mut TreeState, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
+        if !self.has_root {
+            return Err("root node is missing");
+        }
+        self.number_remaining_parents(state)?;
+        let (families, mut entries) = self.group_by_parent(state);
+        let bottom_up = order_bottom_up(state, &families)?;
+        let (root_entry, of_root) = siblings::summarize_root(state);
+        entries.push(root_entry);
+        let summaries = siblings::summarize(state, &families, &mut entries, run_all).ok_or("two nodes have the same path")?;
+        std::iter::once(of_root).chain(summaries).try_for_each(|summary| add_summary(state, summary))?;
+        let (heap, root) = state.parts();
+        for number in bottom_up.into_iter().filter(|number| *number != ROOT) {
+            let NodeExtra { below, parent, .. } = root.nodes.extra(heap.mem(), number).expect("a parent has a number");
+            root.nodes.change_extra(heap, parent, |extra| extra.below = extra.below.plus(below));
+        }
+        root.nodes.index_all(heap, entries);
+        Ok(())
+    }
+
+    /// Numbers the parents whose records did not show that they have children, such as `/zookeeper`.
+    fn number_remaining_parents(&self, state: &mut TreeState) -> LoadResult<()> {
+        // Falconer's own snapshots give parents the lowest slots, so most nodes need no lookup.
+        let last_slot = self.numbers.keys().copied().max().unwrap_or(ROOT);
+        for UnlinkedNode { slot, node, .. } in self.nodes.iter().filter(|node| node.slot <= last_slot) {
+            let Some(&number) = self.numbers.get(slot) else { continue };
+            let numbered = record(state, number).node;
+            if numbered.is_none() {
+                let (heap, root) = state.parts();
+                root.nodes.renumber(heap, *node, number);
+            } else if numbered != *node {
+                return Err(SAME_SLOT);
+            }
+        }
+        if self.numbers.values().any(|number| record(state, *number).node.is_none()) { Err(NOT_CONNECTED) } else { Ok(()) }
+    }
+
+    /// Returns the parents in number order, and the handles of their children in the same order. Sets each parent's child count.
+    fn group_by_parent(self, state: &mut TreeState) -> (Vec<Family>, Vec<u64>) {
+        let (heap, root) = state.parts();
+        let mut places = vec![0u32; root.nodes.numbers() as usize];
+        self.nodes.iter().for_each(|node| places[node.parent as usize] += 1);
+        let (mut families, mut start) = (Vec::new(), 0);
+        for (parent, place) in (0..).zip(&mut places).filter(|(_, count)| **count > 0) {
+            let count = std::mem::replace(place, start);
+            root.nodes.change_extra(heap, parent, |extra| extra.count = count);
+            families.push(Family { parent, count: count as usize });
+            start += count;
+        }
+        // The extra place is for the root.
+        let mut handles = vec![0; self.nodes.len() + 1];
+        handles.pop();
+        for node in self.nodes {
+            let place = &mut places[node.parent as usize];
+            handles[*place as usize] = node.node.bits();
+            *place += 1;
+        }
+        (families, handles)
+    }
+}
+
+fn record(state: &TreeState, number: u32) -> NodeExtra {
+    state.view.root.nodes.extra(state.heap.mem(), number).expect("the number is assigned")
+}
+
+/// Returns the numbers of all parents, each before its own parent. Fails if they form a cycle.
+fn order_bottom_up(state: &TreeState, families: &[Family]) -> LoadResult<Vec<u32>> {
+    let above = |number: u32| (number != ROOT).then(|| record(state, number).parent);
+    let mut waiting = vec![0u32; state.view.root.nodes.numbers() as usize];
+    families.iter().filter_map(|family| above(family.parent)).for_each(|parent| waiting[parent as usize] += 1);
+    let mut order: Vec<u32> = families.iter().map(|family| family.parent).filter(|number| waiting[*number as usize] == 0).collect();
+    let mut done = 0;
+    while let Some(&number) = order.get(done) {
+        done += 1;
+        if let Some(parent) = above(number) {
+            waiting[parent as usize] -= 1;
+            order.extend((waiting[parent as usize] == 0).then_some(parent));
+        }
+    }
+    if order.len() == families.len() { Ok(order) } else { Err(NOT_CONNECTED) }
+}
+
+fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()> {
+    state.digest_with(|sum| sum.wrapping_add(summary.digest));
+    state.long_data.extend(summary.long_data);
+    let (heap, root) = state.parts();
+    root.data_bytes += summary.bytes;
+    let mut names = summary.names.split(|byte| *byte == b'/');
+    for (parent, below) in summary.children {
+        let children = HeapBTree::of_sorted(heap, names.by_ref().take(below.nodes as usize));
+        root.nodes.change_extra(heap, parent, |extra| (extra.children, extra.below) = (children, below));
+    }
+    let mut path = String::new();
+    for node in summary.registered {
+        path.clear();
+        state.view.root.nodes.push_path(state.heap.mem(), NodeBlock::at(state.heap.mem(), node), &mut path);
+        register(state, node, &path)?;
+    }
+    Ok(())
+}
+
+/// Enters a node in the reap index, its session and the quotas, as far as they apply, and adds its stat to the digest.
+fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult<()> {
+    let node = state.node(handle);
+    let (owner, number, children) = (node.owner(), node.node().number(), node.num_children());
+    if let NodeOwner::Session(id) = NodeOwner::of(owner) {
+        if children > 0 {
+            return Err("an ephemeral node has children");
+        }
+        let (heap, root) = state.parts();
+        let session = root.sessions.get(heap.mem(), id).ok_or("the session of an ephemeral node is missing")?;
+        root.sessions.own(heap, id, session, number, path);
+        root.ephemeral_count += 1;
+    }
+    state.view.quotas.node_created(path);
+    state.after_stat_change(handle, HashedPath::of(path));
+    Ok(())
+}
