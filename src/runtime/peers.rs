@@ -14,7 +14,7 @@ use crate::peer_queries::{IncomingQuery, LinkQueries, QueryAction};
 use crate::ring::{IoEvent, IoRing, PIECES_MAX, SendBuffer, SocketToken};
 use falconer_auth::tls::{PeerTlsSession, TlsSessionError};
 use falconer_core::peer::{
-    FrameMac, FrameReceiver, PING, PeerFrameError, Reassembly, ReceiveBuffers, ReplicationView, SendQueue, frame_around,
+    FrameMac, FrameReceiver, PING, PeerFrame, PeerFrameError, Reassembly, ReceiveBuffers, ReplicationView, SendQueue, frame_around,
 };
 use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::EncodedPeerMessage;
@@ -230,22 +230,20 @@ impl PeerLinkDriver {
         let mut result = self.conn(token).on_received(room, bytes);
         let conn = &mut self.conns[token.slot as usize];
         while let Some(frame) = conn.receiver.next_frame() {
-            let frame = match conn.fragments.on_frame(frame) {
-                Ok(Some(frame)) => frame,
-                Ok(None) => {
-                    conn.has_partial_message = true;
-                    continue;
+            let deliver = |frame: PeerFrame| {
+                if LinkQueries::is_query(&frame.fields) {
+                    self.incoming_queries.extend(conn.queries.on_frame(&frame.fields));
+                } else {
+                    conn.unread += 1;
+                    self.events.push_back(PeerEvent::Message { peer: conn.peer, frame });
                 }
+            };
+            match conn.fragments.on_frame(frame, deliver) {
+                Ok(is_whole) => conn.has_partial_message |= !is_whole,
                 Err(bad) => {
                     result = Err(bad.into());
                     break;
                 }
-            };
-            if LinkQueries::is_query(&frame.fields) {
-                self.incoming_queries.extend(conn.queries.on_frame(&frame.fields));
-            } else {
-                conn.unread += 1;
-                self.events.push_back(PeerEvent::Message { peer: conn.peer, frame });
             }
         }
         if let Err(broken) = result {

@@ -79,10 +79,12 @@ impl SimPeerLinks {
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
             let rest = link.partial.split_off(len);
             let fields = std::mem::replace(&mut link.partial, rest).split_off(4);
-            // The pipeline closes the link of a peer whose fragment is malformed, as it does for any other frame.
-            match link.fragments.on_frame(PeerFrame { fields, batch: None }).unwrap_or(Some(PeerFrame { fields: vec![0], batch: None })) {
-                Some(frame) => self.news.push_back(PeerEvent::Message { peer, frame }),
-                None => self.receiving.extend([peer]),
+            let mut deliver = |frame| self.news.push_back(PeerEvent::Message { peer, frame });
+            match link.fragments.on_frame(PeerFrame { fields, batch: None }, &mut deliver) {
+                Ok(true) => {}
+                Ok(false) => self.receiving.extend([peer]),
+                // The pipeline closes the link of a peer whose fragment is malformed, as it does for any other frame.
+                Err(_) => deliver(PeerFrame { fields: vec![0], batch: None }),
             }
         }
         if !link.partial.is_empty() && !bytes.is_empty() {

@@ -3,8 +3,11 @@
 //! Each send takes a limited amount of bulk data, and the limit follows the speed of the link. A larger message is split into fragments.
 //! Heartbeats, acknowledgements and other urgent messages overtake queued bulk data, even between two fragments. All other order is kept.
 //!
+//! Consecutive small bulk messages, such as forwarded writes, share one frame and thus one MAC.
+//!
 //! ```text
-//! length u32 | kind u8 | last u8 | the next bytes of a message, without its length
+//! fragment   length u32 | kind u8 | last u8 | the next bytes of a message, without its length
+//! bundle     length u32 | kind u8 | whole messages, each with its length
 //! ```
 //! Peers without `version::LINK_EXTENSIONS` get whole messages, in order.
 
@@ -17,6 +20,11 @@ use std::sync::Arc;
 
 /// The message kind of a fragment.
 const FRAGMENT: u8 = 40;
+/// The message kind of a bundle.
+const BUNDLE: u8 = 42;
+/// Size from which a bundle takes no further message, and up to which a message is bundled.
+const BUNDLE_BYTES: usize = 64 << 10;
+const BUNDLED_BYTES_MAX: usize = 2 << 10;
 /// The bulk data of one send on a slow link, about 100 ms at 5 Mbit/s, and on a fast one.
 const SEND_BYTES_MIN: usize = 64 << 10;
 const SEND_BYTES_MAX: usize = 2 << 20;
@@ -95,15 +103,13 @@ impl SendQueue {
                 _ if bytes >= self.send_bytes => break,
                 _ if self.fragmented.is_some() => self.next_fragment(self.send_bytes - bytes),
                 Some((Priority::Bulk, message)) if message.bytes() > self.send_bytes => {
+                    self.bytes += message.bytes() - 4;
                     self.fragmented = Some((self.pop(), 4));
-                    self.bytes -= 4;
                     continue;
                 }
+                _ if self.is_bundled(0) && self.is_bundled(1) => self.next_bundle(BUNDLE_BYTES.min(self.send_bytes - bytes)),
                 _ => self.pop(),
             };
-            if message.head[4] != FRAGMENT {
-                self.bytes -= message.bytes();
-            }
             bytes += message.bytes();
             taken.push(message);
         }
@@ -113,7 +119,24 @@ impl SendQueue {
 
     fn pop(&mut self) -> EncodedPeerMessage {
         self.bulk_from = self.bulk_from.saturating_sub(1);
-        self.messages.pop_front().expect("the queue is not empty").1
+        let (_, message) = self.messages.pop_front().expect("the queue is not empty");
+        self.bytes -= message.bytes();
+        message
+    }
+
+    fn is_bundled(&self, index: usize) -> bool {
+        matches!(self.messages.get(index), Some((Priority::Bulk, message)) if message.batch.is_none() && message.bytes() <= BUNDLED_BYTES_MAX)
+    }
+
+    fn next_bundle(&mut self, bytes: usize) -> EncodedPeerMessage {
+        let mut head = Vec::with_capacity(5 + self.bytes.min(bytes + BUNDLED_BYTES_MAX));
+        head.extend_from_slice(&[0, 0, 0, 0, BUNDLE]);
+        while head.len() - 5 < bytes && self.is_bundled(0) {
+            head.extend_from_slice(&self.pop().head);
+        }
+        let length = head.len() as u32 - 4;
+        head[..4].copy_from_slice(&length.to_le_bytes());
+        EncodedPeerMessage { head: Arc::new(head), batch: None }
     }
 
     fn next_fragment(&mut self, bytes_max: usize) -> EncodedPeerMessage {
@@ -130,18 +153,31 @@ impl SendQueue {
     }
 }
 
-/// Joins the fragments that arrive on one link.
+/// Joins the fragments and splits the bundles that arrive on one link.
 #[derive(Default)]
 pub struct Reassembly {
     fields: Vec<u8>,
 }
 
 impl Reassembly {
-    /// Returns the whole message that `frame` is or completes, if any.
-    pub fn on_frame(&mut self, frame: PeerFrame) -> Result<Option<PeerFrame>, PeerFrameError> {
-        if frame.fields.first() != Some(&FRAGMENT) {
-            return Ok(Some(frame));
+    /// Passes the messages that `frame` is, holds or completes to `deliver`. Returns false if it is only part of a message.
+    pub fn on_frame(&mut self, frame: PeerFrame, mut deliver: impl FnMut(PeerFrame)) -> Result<bool, PeerFrameError> {
+        match (frame.fields.split_first(), &frame.batch) {
+            (Some((&FRAGMENT, _)), _) => return Ok(self.on_fragment(&frame)?.map(deliver).is_some()),
+            (Some((&BUNDLE, mut rest)), None) => {
+                while !rest.is_empty() {
+                    let message = rest.split_first_chunk().and_then(|(len, rest)| rest.split_at_checked(u32::from_le_bytes(*len) as usize));
+                    let (fields, after) = message.filter(|(fields, _)| !fields.is_empty()).ok_or(PeerFrameError::Shape)?;
+                    deliver(PeerFrame { fields: fields.to_vec(), batch: None });
+                    rest = after;
+                }
+            }
+            _ => deliver(frame),
         }
+        Ok(true)
+    }
+
+    fn on_fragment(&mut self, frame: &PeerFrame) -> Result<Option<PeerFrame>, PeerFrameError> {
         let ([_, last @ (0 | 1), bytes @ ..], None) = (&frame.fields[..], &frame.batch) else { return Err(PeerFrameError::Shape) };
         if self.fields.len() + bytes.len() > PEER_FRAME_BYTES_MAX {
             return Err(PeerFrameError::Length(self.fields.len() + bytes.len()));
@@ -174,7 +210,9 @@ mod tests {
     fn send(queue: &mut SendQueue, receiver: &mut Reassembly) -> Vec<Vec<u8>> {
         let frames = queue.take(100, 0).into_iter().map(|message| PeerFrame { fields: message.to_frame()[4..].to_vec(), batch: None });
         queue.on_send_pending(SLOW_SEND_MS);
-        frames.filter_map(|frame| receiver.on_frame(frame).unwrap()).map(|frame| frame.fields).collect()
+        let mut messages = Vec::new();
+        frames.for_each(|frame| _ = receiver.on_frame(frame, |message| messages.push(message.fields)).unwrap());
+        messages
     }
 
     fn drain(queue: &mut SendQueue, receiver: &mut Reassembly) -> Vec<Vec<u8>> {
@@ -212,13 +250,26 @@ mod tests {
     }
 
     #[test]
+    fn small_messages_share_frames_except_for_an_older_release() {
+        let messages: Vec<_> = (0..1000).map(|index| bulk(if index == 500 { 5000 } else { index % 50 })).collect();
+        let filled = |version| {
+            let mut queue = SendQueue::new(version);
+            messages.iter().for_each(|message| queue.push(message.clone()));
+            queue
+        };
+        assert_eq!(filled(version::LINK_EXTENSIONS).take(2000, 0).len(), 3);
+        assert_eq!(filled(version::NEWEST).take(2000, 0).len(), 1000);
+        assert!(drain(&mut filled(version::LINK_EXTENSIONS), &mut Reassembly::default()) == fields(&messages.iter().collect::<Vec<_>>()));
+    }
+
+    #[test]
     fn malformed_and_endless_fragments_are_rejected() {
         let frame = |fields: Vec<u8>| PeerFrame { fields, batch: None };
-        for bad in [vec![FRAGMENT], vec![FRAGMENT, 2, 0]] {
-            assert_eq!(Reassembly::default().on_frame(frame(bad)), Err(PeerFrameError::Shape));
+        for bad in [vec![FRAGMENT], vec![FRAGMENT, 2, 0], vec![BUNDLE, 1], vec![BUNDLE, 0, 0, 0, 0], vec![BUNDLE, 2, 0, 0, 0, 9]] {
+            assert_eq!(Reassembly::default().on_frame(frame(bad), drop), Err(PeerFrameError::Shape));
         }
         let (mut receiver, half) = (Reassembly::default(), [vec![FRAGMENT], vec![0; PEER_FRAME_BYTES_MAX / 2 + 2]].concat());
-        assert_eq!(receiver.on_frame(frame(half.clone())), Ok(None));
-        assert!(matches!(receiver.on_frame(frame(half)), Err(PeerFrameError::Length(_))));
+        assert_eq!(receiver.on_frame(frame(half.clone()), drop), Ok(false));
+        assert!(matches!(receiver.on_frame(frame(half), drop), Err(PeerFrameError::Length(_))));
     }
 }

@@ -212,7 +212,8 @@ impl EncodedPeerMessage {
     }
 
     pub fn new(message: &PeerMessage<'_>) -> EncodedPeerMessage {
-        let mut head = Vec::new();
+        const FIELDS_BYTES: usize = 48;
+        let mut head = Vec::with_capacity(FIELDS_BYTES + if let PeerMessage::Forward { submit, .. } = message { submit.len() } else { 0 });
         message.encode(&mut head);
         EncodedPeerMessage { head: Arc::new(head), batch: None }
     }
