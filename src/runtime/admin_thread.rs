@@ -222,6 +222,8 @@ impl AdminHandler {
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
+        let data_dir_bytes = directory_bytes(&self.data_dir);
+        let log_dir_bytes = if self.log_dir == self.data_dir { data_dir_bytes } else { directory_bytes(&self.log_dir) };
         ServerStats {
             serving: self.server.is_serving() || reads_only,
             loading: self.progress.loading(),
@@ -268,14 +270,14 @@ impl AdminHandler {
             watchers: NodeWatchers::default(),
             points: if word == fourletter::HISTORY { self.history.points().iter().cloned().collect() } else { Vec::new() },
             top: (word == fourletter::TOP).then(|| self.heaviest.top(reports.iter().flat_map(|r| &r.some_watches).map(watch_usage))),
-            disks: self.disks(),
+            disks: self.disks(data_dir_bytes, log_dir_bytes),
             memory_parts: memory_parts(reports, &pipeline),
             memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: self.server.plan.memory_bytes },
             resources: self.resources(&pipeline),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
-            data_dir_bytes: directory_bytes(&self.data_dir),
-            log_dir_bytes: directory_bytes(&self.log_dir),
+            data_dir_bytes,
+            log_dir_bytes,
             last_snapshot: last_snapshot(&self.data_dir),
             settings: self.settings(pipeline.members.as_deref()),
             host: self.host.clone(),
@@ -299,13 +301,13 @@ impl AdminHandler {
     }
 
     /// Returns the usage of the data directory, and of the log directory if it is separate.
-    fn disks(&self) -> Vec<DiskUsage> {
-        let directories = if self.data_dir == self.log_dir { vec![&self.data_dir] } else { vec![&self.data_dir, &self.log_dir] };
-        let disk = |dir: &PathBuf| {
+    fn disks(&self, data_dir_bytes: u64, log_dir_bytes: u64) -> Vec<DiskUsage> {
+        let disk = |(dir, used_bytes): (&PathBuf, u64)| {
             let (free_bytes, total_bytes) = sys::room(dir).ok()?;
-            Some(DiskUsage { used_bytes: directory_bytes(dir), free_bytes, total_bytes })
+            Some(DiskUsage { used_bytes, free_bytes, total_bytes })
         };
-        directories.into_iter().filter_map(disk).collect()
+        let log = (self.log_dir != self.data_dir).then_some((&self.log_dir, log_dir_bytes));
+        std::iter::once((&self.data_dir, data_dir_bytes)).chain(log).filter_map(disk).collect()
     }
 
     /// Returns the settings with the current membership, which may differ from the configured one.

@@ -22,8 +22,10 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
         let _abort = AbortOnPanic;
         sys::lower_priority();
         let (mut archive, mut free_bytes, mut next_measure_ms) = (FeedArchive::new(disk, server.feed.clone()), 0, 0);
+        let mut timeout = EXPIRE_EVERY;
         loop {
-            let received = reads.recv_timeout(EXPIRE_EVERY);
+            let received = reads.recv_timeout(timeout);
+            timeout = if received.is_err() && archive.is_empty() { Duration::MAX } else { EXPIRE_EVERY };
             let now_ms = server.now().ms;
             match received {
                 Ok((core, read)) => {

@@ -125,7 +125,8 @@ struct ByteRing {
 
 #[derive(Default)]
 struct LargeRecordQueue {
-    records: VecDeque<Box<[u8]>>,
+    /// Each with its length prefix.
+    records: VecDeque<Vec<u8>>,
     bytes: usize,
 }
 
@@ -174,10 +175,16 @@ impl ByteProducer {
         while used < records.len() {
             let (len, rest) = records[used..].split_first_chunk::<LEN_BYTES>().expect("whole records");
             let record = &rest[..u32::from_le_bytes(*len) as usize];
-            if !self.push(record) {
+            let end = used + LEN_BYTES + record.len();
+            let is_pushed = if record.len() <= self.ring.capacity / 4 {
+                self.push(record)
+            } else {
+                self.push_large(|| if end - used == records.len() { std::mem::take(records) } else { records[used..end].to_vec() })
+            };
+            if !is_pushed {
                 break;
             }
-            used += LEN_BYTES + record.len();
+            used = end.min(records.len());
             count += 1;
         }
         if count > 0 {
@@ -204,9 +211,6 @@ impl ByteProducer {
 
     /// Writes one record without publishing it. Returns false if the ring is full.
     fn push(&mut self, record: &[u8]) -> bool {
-        if record.len() > self.ring.capacity / 4 {
-            return self.push_large(record);
-        }
         let Some(at) = self.reserve(footprint(record.len())) else { return false };
         // SAFETY: `reserve` returned a range inside the ring that the consumer has left and does not see before `written` moves.
         unsafe {
@@ -217,16 +221,17 @@ impl ByteProducer {
     }
 
     /// Puts a large record in the side queue, and a marker in the ring to preserve its order.
-    fn push_large(&mut self, record: &[u8]) -> bool {
+    fn push_large(&mut self, record: impl FnOnce() -> Vec<u8>) -> bool {
         if self.ring.large.lock().expect("lock poisoned").bytes >= LARGE_BYTES_MAX {
             return false;
         }
         let Some(at) = self.reserve(footprint(0)) else { return false };
         // SAFETY: as in `push`.
         unsafe { self.ring.words.write(at, &LARGE.to_le_bytes()) };
+        let record = record();
         let mut large = self.ring.large.lock().expect("lock poisoned");
         large.bytes += record.len();
-        large.records.push_back(record.into());
+        large.records.push_back(record);
         true
     }
 
@@ -298,7 +303,7 @@ impl ByteConsumer {
         self.read = next;
         match found {
             ByteRingEntry::Wrap => None,
-            ByteRingEntry::Large => Some(f(&self.take_large())),
+            ByteRingEntry::Large => Some(f(&self.take_large()[LEN_BYTES..])),
             ByteRingEntry::Record(more) => Some(more),
         }
     }
@@ -318,7 +323,7 @@ impl ByteConsumer {
         (found, position + bytes as u64)
     }
 
-    fn take_large(&self) -> Box<[u8]> {
+    fn take_large(&self) -> Vec<u8> {
         let mut large = self.ring.large.lock().expect("lock poisoned");
         let record = large.records.pop_front().expect("a large record is queued before its mark is published");
         large.bytes -= record.len();

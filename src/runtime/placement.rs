@@ -15,6 +15,9 @@ const SHARDS_BY_DEFAULT_MAX: usize = 16;
 /// With fewer shards, the apply stage would take a larger share of the cores than writes need.
 const SHARDS_BESIDE_APPLY_MIN: usize = 6;
 
+/// The pipeline copies and hashes a write several times. For a larger one, that would hold up the reads of a shard on the same thread.
+const SHARED_FRAME_BYTES_MAX: usize = 16 << 20;
+
 /// The number of shards and the CPU of each thread.
 pub struct ThreadPlacement {
     /// Number of cores that serve clients. A dedicated pipeline core comes after them.
@@ -27,7 +30,11 @@ pub struct ThreadPlacement {
 impl ThreadPlacement {
     /// Places all threads of a server on `machine`.
     pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
-        ThreadPlacement::with_apply(machine, &config.threads, config.tuning.apply, config.server.id)
+        let mut threads = config.threads.clone();
+        if threads.pipeline == PipelinePlacement::Auto && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX {
+            threads.pipeline = PipelinePlacement::Dedicated;
+        }
+        ThreadPlacement::with_apply(machine, &threads, config.tuning.apply, config.server.id)
     }
 
     /// Places the shards and the pipeline of the server with id `server` on `machine`, without an apply stage.

@@ -319,7 +319,8 @@ impl ShardDriver {
         if now.ms < self.next_tick_ms {
             return;
         }
-        self.next_tick_ms = now.ms + self.tick_ms;
+        // All shards and the pipeline tick at the same times, so that an idle thread wakes once for them.
+        self.next_tick_ms = (now.ms + 1).next_multiple_of(self.tick_ms);
         self.machine.tick();
         self.sockets.expire(now.ms);
         self.accept(ring);
@@ -341,8 +342,11 @@ impl ShardDriver {
     }
 
     fn send_submits(&mut self, ring: &mut IoRing) {
-        let records = self.machine.submits();
-        if !records.is_empty() && self.channels.up.push_all(records) > 0 && self.channels.core != self.channels.server.pipeline {
+        let mut has_sent = false;
+        while !self.machine.submits().is_empty() && self.channels.up.push_all(self.machine.submits()) > 0 {
+            has_sent = true;
+        }
+        if has_sent && self.channels.core != self.channels.server.pipeline {
             self.channels.server.pipeline_core().wake(ring);
         }
     }

@@ -108,6 +108,11 @@ impl<D: Disk> FeedArchive<D> {
         self.spans.retain(|(_, used_ms)| now_ms < used_ms + SPAN_IDLE_MS);
     }
 
+    /// Whether there is nothing for [`FeedArchive::expire`] to drop.
+    pub fn is_empty(&self) -> bool {
+        self.tree.is_none() && self.spans.is_empty()
+    }
+
     fn read_changes(&mut self, source: &ArchiveSource, after: Zxid, now_ms: u64) -> Result<ArchiveOutcome, SpanError> {
         if !self.spans.iter().any(|(span, _)| (span.start..span.end).contains(&after)) {
             let starts = self.starts(source)?;

@@ -167,10 +167,22 @@ impl<'a> SubmitRequest<'a> {
 
     /// Appends the record with its length prefix, leaving out the first `skip` bytes.
     fn encode_from(&self, skip: usize, out: &mut Vec<u8>) {
+        out.reserve(SubmitRequest::prefix_bytes(self.ids.unwrap_or_default()) + self.body.len());
+        self.encode_prefix(skip, out);
+        out.extend_from_slice(self.body);
+    }
+
+    /// Returns the size of everything before the body, for a record of a global session with these identities.
+    pub(crate) fn prefix_bytes(ids: &[u8]) -> usize {
+        4 + SUBMIT_HEADER + ids.len()
+    }
+
+    /// Like `encode_from`, but stops before the body.
+    #[inline]
+    pub(crate) fn encode_prefix(&self, skip: usize, out: &mut Vec<u8>) {
         let ids = self.ids.unwrap_or_default();
         let (kind, local_bytes) = if self.local.is_some() { (LOCAL_SUBMIT, LOCAL_BYTES) } else { (SUBMIT, 0) };
         let len = SUBMIT_HEADER + local_bytes + ids.len() + self.body.len();
-        out.reserve(4 + len);
         let mut head = [0; 4 + SUBMIT_HEADER];
         head[0..4].copy_from_slice(&(len as u32).to_le_bytes());
         head[4..8].copy_from_slice(&kind.to_le_bytes());
@@ -187,7 +199,6 @@ impl<'a> SubmitRequest<'a> {
             out.extend_from_slice(&as_of.0.to_le_bytes());
         }
         out.extend_from_slice(ids);
-        out.extend_from_slice(self.body);
     }
 
     /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.

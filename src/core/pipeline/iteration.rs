@@ -29,6 +29,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum requests taken from one shard per loop iteration. Preparing one takes about a microsecond.
 const REQUESTS_PER_ITERATION: usize = 256;
+/// The same while the log is idle. A burst then starts its first write early, and the rest of it is ordered while the disk works.
+const REQUESTS_BEFORE_FIRST_WRITE: usize = 96;
+/// Requests whose nodes are prefetched together. More would not stay in the first-level cache until they are ordered.
+const REQUESTS_PER_PREFETCH: usize = 32;
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const IDLE_COMPACTION_MS: u64 = 3;
 
@@ -269,25 +273,35 @@ impl Pipeline {
         if !self.shard_messages.is_empty() {
             return;
         }
-        let Pipeline { node, tree, config, .. } = self;
-        for shard in 0..config.cores {
-            if !node.admits() {
-                return;
+        let is_log_idle = self.journal.ready() && self.node.open_txns() == 0;
+        let groups = if is_log_idle { REQUESTS_BEFORE_FIRST_WRITE } else { REQUESTS_PER_ITERATION } / REQUESTS_PER_PREFETCH;
+        for shard in 0..self.config.cores {
+            for _ in 0..groups {
+                if !self.node.admits() || !self.take_group(arrivals, shard, now) {
+                    break;
+                }
             }
-            if let Some(mut prefetch) = tree.view().prefetch().filter(|_| node.proposes()) {
-                arrivals.peek(shard, REQUESTS_PER_ITERATION, |record| {
-                    if let ToSequencer::Submit(submit) = ToSequencer::decode(record)
-                        && let Some(path) = leading_path(submit.opcode, submit.body)
-                    {
-                        prefetch.add(path);
-                    }
-                });
-            }
-            arrivals.requests(shard, REQUESTS_PER_ITERATION, |record| {
-                node.up(shard as u16, ToSequencer::decode(record), tree.view(), now.ms, now.wall_ms);
-                node.admits()
+        }
+    }
+
+    /// Orders up to [`REQUESTS_PER_PREFETCH`] requests of one shard, and returns whether there were that many.
+    fn take_group(&mut self, arrivals: &mut impl PipelineInputs, shard: usize, now: ClockReading) -> bool {
+        let (Pipeline { node, tree, .. }, mut count) = (self, REQUESTS_PER_PREFETCH);
+        if let Some(mut prefetch) = tree.view().prefetch().filter(|_| node.proposes()) {
+            arrivals.peek(shard, count, |record| {
+                if let ToSequencer::Submit(submit) = ToSequencer::decode(record)
+                    && let Some(path) = leading_path(submit.opcode, submit.body)
+                {
+                    prefetch.add(path);
+                }
             });
         }
+        arrivals.requests(shard, count, |record| {
+            node.up(shard as u16, ToSequencer::decode(record), tree.view(), now.ms, now.wall_ms);
+            count -= 1;
+            node.admits()
+        });
+        count == 0
     }
 
     fn tick_due_ms(&self) -> u64 {
@@ -299,7 +313,7 @@ impl Pipeline {
         let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
         let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
-            self.next_tick_ms = now.ms + self.config.tick_ms;
+            self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
             self.feed.update_stats(|stats| stats.oldest = self.journal.history_base());
             self.node.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
             self.tick_stage(self.node.is_reaping_due(now.ms));

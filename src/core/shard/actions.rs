@@ -11,6 +11,10 @@ const EVENT_FLUSHES_PER_ITERATION: usize = 200;
 /// Sending this many bytes costs as much as flushing one more connection.
 const BYTES_PER_EVENT_FLUSH: usize = 8 << 10;
 
+/// Output buffers are kept for all flushes of one iteration. Only this many may be large.
+const LARGE_SPARES_MAX: usize = 64;
+const SMALL_SPARE_BYTES_MAX: usize = 1 << 10;
+
 /// An action that the event loop must perform for a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShardAction {
@@ -76,13 +80,19 @@ impl ActionQueue {
         None
     }
 
+    /// Whether the events of one more connection would be sent in this loop iteration.
+    pub fn has_flush_budget(&self) -> bool {
+        self.event_flushes.len() < EVENT_FLUSHES_PER_ITERATION
+    }
+
     pub fn has_event_flushes(&self) -> bool {
         !self.event_flushes.is_empty()
     }
 
     /// Keeps the buffer of a completed flush for reuse.
     pub fn recycle_output(&mut self, mut buffer: Vec<u8>) {
-        if self.spare_outputs.len() < 64 && buffer.capacity() <= CHUNK_BYTES {
+        let bytes_max = if self.spare_outputs.len() < LARGE_SPARES_MAX { CHUNK_BYTES } else { SMALL_SPARE_BYTES_MAX };
+        if self.spare_outputs.len() < EVENT_FLUSHES_PER_ITERATION && buffer.capacity() <= bytes_max {
             buffer.clear();
             self.spare_outputs.push(buffer);
         }

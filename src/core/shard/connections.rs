@@ -105,6 +105,7 @@ impl Shard {
             self.submits.push(ToSequencer::Touch { session: conn.session });
         }
         self.sessions.detach(conn);
+        self.submits.unstage(conn.id);
         self.delivery.on_conn_closed(conn.id);
         self.end_feed(conn.id);
         self.end_replay(conn.id);

@@ -11,12 +11,14 @@ use falconer_wire::feed::FeedPosition;
 use falconer_wire::limits::BATCH_TXNS_MAX;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 /// Maximum length of a consumer's path, which bounds the search for the consumers of a change.
 pub(super) const PATH_BYTES_MAX: usize = 4096;
 
 pub(super) struct Consumer {
-    pub path: Box<str>,
+    /// Shared by all consumers of the path.
+    pub path: Rc<str>,
     pub is_recursive: bool,
     pub cursor: ChangeCursor,
     /// The rest of the snapshot, which precedes the cursor.
@@ -51,34 +53,43 @@ struct PathConsumers {
 
 #[derive(Default)]
 pub(super) struct Consumers {
-    by_conn: BTreeMap<ConnId, Consumer>,
-    by_path: BTreeMap<Box<str>, PathConsumers>,
+    /// Indexed by connection slot.
+    by_conn: Vec<Option<Box<(ConnId, Consumer)>>>,
+    by_path: BTreeMap<Rc<str>, PathConsumers>,
     idle_count: usize,
     changes_sent: u64,
 }
 
+fn find(by_conn: &mut [Option<Box<(ConnId, Consumer)>>], id: ConnId) -> Option<&mut Consumer> {
+    by_conn.get_mut(id.slot())?.as_deref_mut().filter(|(own, _)| *own == id).map(|(_, consumer)| consumer)
+}
+
 impl Consumers {
     pub fn is_empty(&self) -> bool {
-        self.by_conn.is_empty()
+        self.by_path.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ConnId, &Consumer)> {
-        self.by_conn.iter().map(|(id, consumer)| (*id, consumer))
+        self.by_conn.iter().flatten().map(|entry| (entry.0, &entry.1))
     }
 
     pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Consumer> {
-        self.by_conn.get_mut(&id)
+        find(&mut self.by_conn, id)
     }
 
     /// Adds a consumer that is not idle to a connection that has none.
-    pub fn insert(&mut self, id: ConnId, consumer: Consumer) {
-        self.by_path.entry(consumer.path.clone()).or_default().count += 1;
-        assert!(self.by_conn.insert(id, consumer).is_none(), "a connection has one feed");
+    pub fn insert(&mut self, id: ConnId, mut consumer: Consumer) {
+        let of_path = self.by_path.entry(consumer.path);
+        consumer.path = of_path.key().clone();
+        of_path.or_default().count += 1;
+        self.by_conn.resize_with(self.by_conn.len().max(id.slot() + 1), || None);
+        assert!(self.by_conn[id.slot()].replace(Box::new((id, consumer))).is_none(), "a connection has one feed");
     }
 
     /// Returns whether the connection had a consumer.
     pub fn remove(&mut self, id: ConnId) -> bool {
-        let Some(consumer) = self.by_conn.remove(&id) else { return false };
+        let Some(entry) = self.by_conn.get_mut(id.slot()).and_then(|entry| entry.take_if(|entry| entry.0 == id)) else { return false };
+        let (_, consumer) = *entry;
         let of_path = self.by_path.get_mut(&consumer.path).expect("every consumer is counted");
         if consumer.is_idle {
             of_path.idle[usize::from(consumer.is_recursive)].retain(|idle| *idle != id);
@@ -93,7 +104,7 @@ impl Consumers {
 
     /// Lists a consumer that has caught up.
     pub fn set_idle(&mut self, id: ConnId) {
-        let Some(consumer) = self.by_conn.get_mut(&id).filter(|consumer| !consumer.is_idle) else { return };
+        let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle) else { return };
         consumer.is_idle = true;
         self.idle_count += 1;
         self.by_path.get_mut(&consumer.path).expect("every consumer is counted").idle[usize::from(consumer.is_recursive)].push(id);
@@ -105,7 +116,7 @@ impl Consumers {
         let mut wake = |idle: &mut Vec<ConnId>| {
             let count = idle.len();
             for id in idle.drain(..) {
-                let consumer = by_conn.get_mut(&id).expect("a listed consumer exists");
+                let consumer = find(by_conn, id).expect("a listed consumer exists");
                 (consumer.is_idle, consumer.cursor) = (false, ChangeCursor::at(start));
                 readers.wake(Reader::Feed(id));
             }
@@ -139,7 +150,7 @@ impl Consumers {
 
     pub fn assert_invariants(&self) {
         let listed: usize = self.by_path.values().flat_map(|of_path| &of_path.idle).map(Vec::len).sum();
-        let idle = self.by_conn.values().filter(|consumer| consumer.is_idle).count();
+        let idle = self.iter().filter(|(_, consumer)| consumer.is_idle).count();
         assert_eq!((listed, idle), (self.idle_count, self.idle_count), "idle consumers");
     }
 }

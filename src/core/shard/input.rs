@@ -1,5 +1,5 @@
 //! A connection's buffer of received but unexecuted bytes. Requests are consumed from the front, possibly thousands one by one, and each
-//! byte is moved once on average.
+//! byte is moved at most once on average.
 
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 
@@ -7,11 +7,14 @@ use falconer_wire::limits::FRAME_BYTES_CEILING;
 /// pages are only allocated on first use.
 const LONG_BYTES: usize = 2 << 20;
 
+/// The buffer grows towards the length of a partial frame by at most this factor, so that a false length reserves little.
+const GROWTH_MAX: usize = 16;
+
 /// Buffered input of one connection.
 #[derive(Default)]
 pub struct InputBuffer {
     bytes: Vec<u8>,
-    /// Number of consumed bytes: always less than half of `bytes`.
+    /// Number of consumed bytes: fewer than all.
     consumed: usize,
 }
 
@@ -25,11 +28,25 @@ impl InputBuffer {
     }
 
     pub fn add(&mut self, bytes: &[u8]) {
-        if self.bytes.len() > LONG_BYTES && bytes.len() > self.bytes.spare_capacity_mut().len() {
-            let frame_bytes = self.waiting().first_chunk().map_or(0, |len| u32::from_be_bytes(*len) as usize).min(FRAME_BYTES_CEILING);
-            self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
+        if bytes.len() > self.bytes.spare_capacity_mut().len() {
+            self.make_room(bytes.len());
         }
         self.bytes.extend_from_slice(bytes);
+    }
+
+    fn make_room(&mut self, more: usize) {
+        if 2 * self.consumed >= self.bytes.len() {
+            self.bytes.drain(..std::mem::take(&mut self.consumed));
+        }
+        if more <= self.bytes.spare_capacity_mut().len() {
+            return;
+        }
+        let frame_bytes = self.waiting().first_chunk().map_or(0, |len| u32::from_be_bytes(*len) as usize).min(FRAME_BYTES_CEILING);
+        if self.bytes.len() > LONG_BYTES {
+            self.bytes.reserve(frame_bytes.max(8 * LONG_BYTES));
+        } else {
+            self.bytes.reserve(more + frame_bytes.min(GROWTH_MAX * self.waiting().len()).min(LONG_BYTES));
+        }
     }
 
     /// Consumes the next `used` bytes. Frees the buffer when it becomes empty.
@@ -37,9 +54,6 @@ impl InputBuffer {
         self.consumed += used;
         if self.consumed == self.bytes.len() {
             *self = InputBuffer::default();
-        } else if 2 * self.consumed >= self.bytes.len() {
-            self.bytes.drain(..self.consumed);
-            self.consumed = 0;
         }
     }
 }
@@ -54,12 +68,22 @@ mod tests {
         let all: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
         all.chunks(1000).for_each(|chunk| input.add(chunk));
         let (mut taken, mut moves) = (Vec::new(), 0);
-        while !input.is_empty() {
-            let chunk = &input.waiting()[..60];
-            taken.extend_from_slice(chunk);
+        for chunk in all.chunks(60) {
+            taken.extend_from_slice(&input.waiting()[..60]);
             input.advance(60);
+            input.add(chunk);
             moves += usize::from(input.consumed == 0);
         }
-        assert!(taken == all && moves < 12 && input.bytes.capacity() == 0, "{moves}");
+        assert!(taken == all && input.waiting() == all && moves < 3, "{moves}");
+        input.advance(all.len());
+        assert!(input.is_empty() && input.bytes.capacity() == 0);
+    }
+
+    #[test]
+    fn a_declared_length_reserves_only_a_multiple_of_what_has_arrived() {
+        let mut input = InputBuffer::default();
+        input.add(&(1u32 << 20).to_be_bytes());
+        input.add(&[0; 100]);
+        assert!(input.bytes.capacity() < 200);
     }
 }

@@ -19,6 +19,8 @@ pub struct LatencyMeter {
     prompt_operations: u32,
     /// Write latencies, indexed by stage.
     stages: [LatencyHistogram; WriteStage::ALL.len()],
+    /// The queue time of the last writes of the batch being applied, and their number. Writes that arrive together share it.
+    queued: (u64, u64),
     /// Writes completed in the batch being applied, and in all batches of this loop iteration.
     in_batch: u32,
     in_iteration: u32,
@@ -41,9 +43,17 @@ impl LatencyMeter {
     /// Records a completed write that waited `queue_us` to enter a batch.
     pub fn written(&mut self, queue_us: u64) {
         if COUNTS {
-            self.stages[WriteStage::Queue as usize].record(queue_us);
+            if self.queued.0 != queue_us {
+                self.record_queued();
+            }
+            self.queued = (queue_us, self.queued.1 + 1);
             self.in_batch += 1;
         }
+    }
+
+    fn record_queued(&mut self) {
+        let (queue_us, count) = std::mem::take(&mut self.queued);
+        self.stages[WriteStage::Queue as usize].record_n(queue_us, count);
     }
 
     /// Records the stages shared by the batch's writes, which completed in the loop iteration that began at `now_us`.
@@ -51,6 +61,7 @@ impl LatencyMeter {
         if !COUNTS {
             return;
         }
+        self.record_queued();
         let count = std::mem::take(&mut self.in_batch);
         let (log_us, quorum_us) = batch.log_and_quorum_us();
         let apply_us = now_us.saturating_sub(batch.committed_us);

@@ -9,7 +9,7 @@ use crate::conn_id::ConnId;
 use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub};
 use crate::handoff::committed::CommittedBatch;
 use falconer_wire::limits::TURN_WORK_MAX;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
@@ -36,13 +36,51 @@ pub(super) enum ReaderWait {
     Nothing,
 }
 
+/// A FIFO queue that holds each reader at most once.
+#[derive(Default)]
+struct ReadyReaders {
+    queue: VecDeque<Reader>,
+    /// By connection slot: whether its feed and its replay are queued.
+    is_queued: Vec<[bool; 2]>,
+}
+
+impl ReadyReaders {
+    /// Returns the previous value.
+    fn set_queued(&mut self, reader: Reader, is_queued: bool) -> bool {
+        let (Reader::Feed(id) | Reader::Replay(id)) = reader;
+        if id.slot() >= self.is_queued.len() {
+            self.is_queued.resize(id.slot() + 1, [false; 2]);
+        }
+        std::mem::replace(&mut self.is_queued[id.slot()][usize::from(matches!(reader, Reader::Replay(_)))], is_queued)
+    }
+
+    fn insert(&mut self, reader: Reader) {
+        if !self.set_queued(reader, true) {
+            self.queue.push_back(reader);
+        }
+    }
+
+    fn remove(&mut self, reader: Reader) {
+        if self.set_queued(reader, false) {
+            self.queue.retain(|queued| *queued != reader);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Reader> {
+        self.queue.pop_front().inspect(|reader| _ = self.set_queued(*reader, false))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+}
+
 #[derive(Default)]
 pub(super) struct ReaderQueue {
-    ready: BTreeSet<Reader>,
+    ready: ReadyReaders,
     blocked: BTreeSet<Reader>,
     fetching: BTreeMap<Reader, ArchiveRead>,
-    /// The last reader that ran, and the last that fetched. Both queues are served round-robin.
-    last_run: Option<Reader>,
+    /// The last reader that fetched. They are served round-robin.
     last_fetch: Option<Reader>,
     /// `Some` while an archive read is in flight, with its reader unless that has ended.
     in_flight: Option<Option<Reader>>,
@@ -67,7 +105,7 @@ impl ReaderQueue {
     }
 
     pub fn cancel(&mut self, reader: Reader) {
-        self.ready.remove(&reader);
+        self.ready.remove(reader);
         self.blocked.remove(&reader);
         self.fetching.remove(&reader);
         self.delayed.remove(&reader);
@@ -83,13 +121,6 @@ impl ReaderQueue {
             ReaderWait::Archive(read) if self.in_flight != Some(Some(reader)) => _ = self.fetching.insert(reader, read),
             ReaderWait::Archive(_) | ReaderWait::Nothing => {}
         }
-    }
-
-    fn pop_ready(&mut self) -> Option<Reader> {
-        let reader = *self.ready.range((self.last_run.map_or(Unbounded, Excluded), Unbounded)).next().or(self.ready.first())?;
-        self.ready.remove(&reader);
-        self.last_run = Some(reader);
-        Some(reader)
     }
 
     fn start_fetch(&mut self) -> Option<ArchiveRead> {
@@ -126,8 +157,10 @@ impl Shard {
     /// Runs the ready readers until this iteration's budget is spent.
     pub(super) fn run_readers(&mut self) {
         let mut work = 0;
+        // Output that waits for a later iteration's flush would leave the cache, and need a buffer of its own.
         while work < TURN_WORK_MAX
-            && let Some(reader) = self.readers.pop_ready()
+            && self.actions.has_flush_budget()
+            && let Some(reader) = self.readers.ready.pop()
         {
             work += self.run_reader(reader);
         }
@@ -176,7 +209,7 @@ impl Shard {
         if ready.is_empty() && fetching.is_empty() && in_flight.is_none() {
             self.history.set_fetched(Vec::new());
         }
-        ready.append(delayed);
+        std::mem::take(delayed).into_iter().for_each(|reader| ready.insert(reader));
         if !self.consumers.is_empty() {
             self.history.keep_buffering(self.now_ms);
             self.tick_consumers();
@@ -198,7 +231,7 @@ impl Shard {
                 self.history.set_fetched(batches);
                 let ReaderQueue { ready, fetching, .. } = &mut self.readers;
                 let is_served = |_: &Reader, read: &mut ArchiveRead| read.watermark_of.is_none() && self.history.covers(read.after);
-                ready.extend(fetching.extract_if(.., is_served).map(|(reader, _)| reader));
+                fetching.extract_if(.., is_served).for_each(|(reader, _)| ready.insert(reader));
                 // At once, because the next reply replaces these batches.
                 self.run_reader(reader);
             }

@@ -3,13 +3,14 @@
 use super::client_limit::{ClientLimit, other_protocol};
 use super::conn::{ClientConn, ConnPhase, InputFrame, SubmittedRequest, split_header};
 use super::scheduler::WaitReason;
+use super::submits::STAGED_BYTES_MIN;
 use super::{Shard, ShardAction};
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
-use falconer_wire::limits::WRITE_WORK_MAX;
+use falconer_wire::limits::{TURN_WORK_MAX, WRITE_WORK_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
@@ -215,12 +216,16 @@ impl Shard {
         {
             return Err(WaitReason::Iteration);
         }
+        if body.len() > STAGED_BYTES_MIN {
+            self.stage_large_write(conn, body)?;
+        }
         // Check the cost from the previous attempt first, to avoid decoding a waiting request repeatedly.
         if !self.scheduler.may_decode(frame) || !self.scheduler.may_submit(conn, conn.next_price.max(body.len() as u64), self.now_us) {
             return Err(WaitReason::Iteration);
         }
         self.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
         let Ok(request) = Request::decode(op, body) else {
+            self.submits.unstage(conn.id);
             self.serve_or_hold(conn, frame);
             return Ok(());
         };
@@ -238,6 +243,15 @@ impl Shard {
         self.submit(conn, xid, op, body, &echo, cost);
         self.metrics.sample(conn, &conn.ids, frame, 0, cost, self.now_us);
         Ok(())
+    }
+
+    /// Copies the next part of a large write, which takes the rest of this round.
+    #[cold]
+    fn stage_large_write(&mut self, conn: &mut ClientConn, body: &[u8]) -> Result<(), WaitReason> {
+        if !self.scheduler.is_round_spent() && self.submits.stage(conn, body) {
+            self.scheduler.charge(conn, TURN_WORK_MAX);
+        }
+        if self.submits.has_staged(conn, body) { Ok(()) } else { Err(WaitReason::Iteration) }
     }
 
     /// Sends a request to the sequencer and queues it on the connection. Its response will contain `echo`.

@@ -10,21 +10,62 @@ use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
+/// A write above this size is copied into the queue over several loop iterations, [`STAGED_STEP_BYTES`] in each.
+pub(super) const STAGED_BYTES_MIN: usize = 4 << 20;
+const STAGED_STEP_BYTES: usize = 1 << 20;
+
+/// The record of a large write while it is being copied. It starts with room for the header and the identities.
+struct StagedWrite {
+    conn: ConnId,
+    record: Vec<u8>,
+    body_start: usize,
+}
+
 /// Encoded [`ToSequencer`] records that are not yet in the ring.
 #[derive(Default)]
 pub(super) struct SubmitQueue {
+    /// Buffers that precede `records`. A large write has its own, so that the ring can take it without a copy.
+    earlier: VecDeque<Vec<u8>>,
     records: Vec<u8>,
+    staged: Option<StagedWrite>,
     leader_generation: u32,
 }
 
 impl SubmitQueue {
+    /// Returns the oldest records.
+    #[inline]
     pub fn records(&mut self) -> &mut Vec<u8> {
-        &mut self.records
+        while self.earlier.pop_front_if(|records| records.is_empty()).is_some() {}
+        self.earlier.front_mut().unwrap_or(&mut self.records)
     }
 
     /// While the queue is full, the shard executes no request.
+    #[inline]
     pub fn is_full(&self) -> bool {
-        self.records.len() >= SUBMITS_BYTES_MAX
+        self.records.len() >= SUBMITS_BYTES_MAX || self.earlier.back().is_some_and(|large| !large.is_empty())
+    }
+
+    /// Copies the next part of the connection's next write, unless it is complete or another write is staged. Returns whether it did.
+    pub fn stage(&mut self, conn: &ClientConn, body: &[u8]) -> bool {
+        let staged = self.staged.get_or_insert_with(|| {
+            let body_start = SubmitRequest::prefix_bytes(conn.ids.encoded());
+            let mut record = Vec::with_capacity(body_start + body.len());
+            record.resize(body_start, 0);
+            StagedWrite { conn: conn.id, record, body_start }
+        });
+        let rest = if staged.conn == conn.id { &body[staged.record.len() - staged.body_start..] } else { &[] };
+        staged.record.extend_from_slice(&rest[..rest.len().min(STAGED_STEP_BYTES)]);
+        !rest.is_empty()
+    }
+
+    /// Whether all of `body` is staged, so that [`SubmitQueue::push_request`] need not copy it.
+    pub fn has_staged(&self, conn: &ClientConn, body: &[u8]) -> bool {
+        self.staged.as_ref().is_some_and(|staged| staged.conn == conn.id && staged.record.len() == staged.body_start + body.len())
+    }
+
+    /// Drops the write that this connection has staged, if any.
+    pub fn unstage(&mut self, conn: ConnId) {
+        self.staged.take_if(|staged| staged.conn == conn);
     }
 
     /// Sets the leader generation of all further requests. Returns whether it changed.
@@ -56,8 +97,22 @@ impl SubmitQueue {
         let sends_ids = conn.phase == ConnPhase::Open && conn.ids_told.replace(route) != Some(route);
         let ids = sends_ids.then(|| conn.ids.encoded());
         let request = SubmitRequest { conn: conn.id, sequence, route, opcode, session: conn.session, local: None, ids, body };
+        if body.len() > STAGED_BYTES_MIN && self.has_staged(conn, body) {
+            return self.push_staged(SubmitRequest { ids: Some(conn.ids.encoded()), ..request });
+        }
         self.push(ToSequencer::Submit(request));
         ids.map_or(0, <[u8]>::len)
+    }
+
+    #[cold]
+    fn push_staged(&mut self, request: SubmitRequest<'_>) -> usize {
+        let StagedWrite { mut record, body_start, .. } = self.staged.take().expect("checked by the caller");
+        let mut prefix = Vec::new();
+        request.encode_prefix(0, &mut prefix);
+        // The connection has executed no other request since staging began, so its identities are the same.
+        record[..body_start].copy_from_slice(&prefix);
+        self.earlier.extend([std::mem::take(&mut self.records), record]);
+        request.ids.map_or(0, <[u8]>::len)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 const RETRY_EVERY: Duration = Duration::from_millis(10);
-const REFILL_EVERY: Duration = Duration::from_millis(500);
+const REFILL_EVERY: Duration = Duration::from_secs(2);
 
 /// What a data file holds, which decides its claim to the reserve.
 #[derive(Clone, Copy, PartialEq, Eq)]
