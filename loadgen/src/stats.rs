@@ -248,8 +248,8 @@ impl Tally {
         for (op, times) in &other.ops {
             self.ops.entry(*op).or_default().add(times);
         }
-        for (mine, theirs) in self.servers.iter_mut().zip(&other.servers) {
-            mine.add(theirs).expect("same bounds");
+        for (own, theirs) in self.servers.iter_mut().zip(&other.servers) {
+            own.add(theirs).expect("same bounds");
         }
         self.lag.add(&other.lag).expect("same bounds");
         self.add_violations(other);
@@ -262,7 +262,7 @@ impl Tally {
         if self.ticks.len() < other.ticks.len() {
             self.ticks.resize(other.ticks.len(), 0);
         }
-        self.ticks.iter_mut().zip(&other.ticks).for_each(|(mine, theirs)| *mine += theirs);
+        self.ticks.iter_mut().zip(&other.ticks).for_each(|(own, theirs)| *own += theirs);
         if other.thread.wanted() > self.thread.wanted() {
             self.thread = other.thread;
         }

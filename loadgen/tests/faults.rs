@@ -351,9 +351,9 @@ fn interrupted_run(fault: Fault) -> Output {
 #[test]
 fn an_interrupted_run_still_reports_and_verifies() {
     let done = interrupted_run(Fault::None);
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert_eq!(done.status.code(), Some(0), "{said}{}", String::from_utf8_lossy(&done.stderr));
-    assert!(said.contains("interrupted") && said.contains("nodes verified"), "{said}");
+    let printed = String::from_utf8_lossy(&done.stdout);
+    assert_eq!(done.status.code(), Some(0), "{printed}{}", String::from_utf8_lossy(&done.stderr));
+    assert!(printed.contains("interrupted") && printed.contains("nodes verified"), "{printed}");
     let done = interrupted_run(Fault::LostWrite);
     assert_ne!(done.status.code(), Some(0), "what is missing at the end is reported all the same");
 }

@@ -54,7 +54,7 @@ enum WalkTask {
 /// State of one traversal.
 pub struct SubtreeWalk {
     /// Stack of pending steps.
-    todo: Vec<WalkTask>,
+    pending: Vec<WalkTask>,
     depth_max: usize,
     /// Subtrees to skip, as paths that include the chroot.
     without: Vec<String>,
@@ -66,7 +66,7 @@ pub struct SubtreeWalk {
 impl SubtreeWalk {
     pub fn from(root: &str) -> SubtreeWalk {
         let first = QueuedNode { path: root.into(), depth: 0, last: true, listing: None };
-        SubtreeWalk { todo: vec![WalkTask::Enter(first)], depth_max: usize::MAX, without: Vec::new(), unreadable: 0, with_types: false }
+        SubtreeWalk { pending: vec![WalkTask::Enter(first)], depth_max: usize::MAX, without: Vec::new(), unreadable: 0, with_types: false }
     }
 
     /// Skips the `/zookeeper` subtree.
@@ -96,16 +96,16 @@ impl SubtreeWalk {
     /// reported on standard error, and the walk then ends with an error.
     pub fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
         loop {
-            match self.todo.last() {
+            match self.pending.last() {
                 None if self.unreadable > 0 => return Err(CliError::Unreadable(self.unreadable)),
                 None => return Ok(None),
                 Some(WalkTask::Enter(QueuedNode { listing: None, .. })) => self.prefetch(to)?,
                 Some(_) => {}
             }
-            match self.todo.pop().expect("the stack is not empty") {
+            match self.pending.pop().expect("the stack is not empty") {
                 WalkTask::Leave(path) => return Ok(Some(WalkStep::Left(path))),
                 WalkTask::Enter(QueuedNode { path, depth, last, listing: Some(WalkListing::Here(names, stat)) }) => {
-                    self.todo.push(WalkTask::Leave(path.clone()));
+                    self.pending.push(WalkTask::Leave(path.clone()));
                     if depth < self.depth_max {
                         self.push_children(to, &path, depth + 1, names);
                     }
@@ -147,7 +147,7 @@ impl SubtreeWalk {
         for name in names.into_iter().rev() {
             let path = path::child(parent, &name);
             if !self.without.contains(&to.full_path(&path)) {
-                self.todo.push(WalkTask::Enter(QueuedNode { path, depth, last, listing: None }));
+                self.pending.push(WalkTask::Enter(QueuedNode { path, depth, last, listing: None }));
                 last = false;
             }
         }
@@ -155,7 +155,7 @@ impl SubtreeWalk {
 
     /// Prefetches the listings of the next [`WINDOW`] nodes that have none yet.
     fn prefetch(&mut self, to: &mut ClientConnection) -> Result<(), CliError> {
-        let next = self.todo.iter_mut().rev().filter_map(|todo| match todo {
+        let next = self.pending.iter_mut().rev().filter_map(|pending| match pending {
             WalkTask::Enter(ahead) if ahead.listing.is_none() => Some(ahead),
             _ => None,
         });

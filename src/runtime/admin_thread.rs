@@ -355,22 +355,22 @@ impl AdminHandler {
 
     /// Returns this server's clients that watch `path`.
     fn watchers(&self, path: &str) -> NodeWatchers {
-        let mail = |to| CoreMessage::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
+        let message = |to| CoreMessage::Watchers { path: path.to_owned(), most: WATCHERS_MAX, to };
         let mut all = NodeWatchers::default();
-        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], LIST_WAIT, mail) {
+        for (clients, total) in self.query_cores(&self.server.cores[..self.server.shards], LIST_WAIT, message) {
             all.merge(NodeWatchers { total, clients: clients.into_iter().map(watcher).collect() });
         }
         all
     }
 
     /// Sends a request to each core and returns the responses that arrive in time.
-    fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, mail: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
+    fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, message: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
         if self.progress.loading().is_some() {
             // The event loops are not running yet.
             return Vec::new();
         }
         let (to, answers) = mpsc::channel();
-        cores.iter().for_each(|core| core.post(mail(to.clone())));
+        cores.iter().for_each(|core| core.post(message(to.clone())));
         drop(to);
         let responses: Vec<T> = cores.iter().map_while(|_| answers.recv_timeout(wait).ok()).collect();
         if responses.len() < cores.len() && wait == LIST_WAIT {

@@ -103,8 +103,8 @@ enum CredentialLoad {
 }
 
 /// Handles a certificate that clients would reject: a warning at startup, and an error on reload, which keeps the previous one.
-fn check_fitness(unfit: Option<&str>, load: CredentialLoad) -> Result<(), String> {
-    match unfit {
+fn check_fitness(validity_problem: Option<&str>, load: CredentialLoad) -> Result<(), String> {
+    match validity_problem {
         Some(why) if load == CredentialLoad::Reload => Err(format!("the new certificate {why}")),
         Some(why) => {
             tracing::warn!(error = %format_args!("the certificate {why}"), "clients will reject the server's certificate");
@@ -158,7 +158,7 @@ fn for_clients(server: Arc<ServerShared>, config: Arc<Config>, http: Arc<HttpTls
     let read = move || own.tls.read().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
         let acceptor: TlsAcceptor = config.tls.acceptor(files).map_err(|error| error.to_string())?;
-        check_fitness(acceptor.unfit(now_unix_s()), load)?;
+        check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         if acceptor.has_old_lists(now_unix_s()) {
             tracing::warn!("revocation list is out of date; certificates revoked since it was issued are accepted");
         }
@@ -182,7 +182,7 @@ fn for_https(tls: TlsSettings, http: Arc<HttpTls>) -> Result<ReloadPoll, String>
     let read = move || own.read().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
         let acceptor = tls.acceptor(files).map_err(|error| error.to_string())?;
-        check_fitness(acceptor.unfit(now_unix_s()), load)?;
+        check_fitness(acceptor.validity_problem(now_unix_s()), load)?;
         *http.https.lock().expect("lock is not poisoned") = Some(acceptor);
         Ok(())
     };
@@ -195,7 +195,7 @@ fn for_links(server: Arc<ServerShared>, config: Arc<Config>, current: Arc<Shared
     let read = move || own.read_link_files().map_err(|error| error.to_string());
     let apply = move |files: &_, load| {
         let credentials = PeerCredentials::read(&config, files)?;
-        check_fitness(credentials.tls.as_ref().and_then(|tls| tls.unfit(now_unix_s())), load)?;
+        check_fitness(credentials.tls.as_ref().and_then(|tls| tls.validity_problem(now_unix_s())), load)?;
         let expires_unix_s = credentials.tls.as_ref().and_then(|tls| tls.expires_unix_s);
         server.certificates.expires_unix_s[1].store(expires_unix_s.unwrap_or(0), Ordering::Relaxed);
         current.set(credentials);

@@ -4,10 +4,13 @@ use crate::admin::ServerStats;
 use crate::admin::web::Page;
 use crate::commit_ring::CommitReader;
 use crate::config::{Config, SaslConfig};
+use crate::links::PeerConnector;
 use crate::mesh::{ByteConsumer, SlotConsumer};
 use crate::os::files::{FileDisk, FilesError};
 use crate::peers::PeerLinkDriver;
 use crate::ring::{IoRing, ReceivedBuffer};
+use crate::shard::ShardDriver;
+use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use std::path::PathBuf;
 
 falconer_core::renamed! {
@@ -19,9 +22,11 @@ falconer_core::renamed! {
     FileDisk::set_aside(self: &Self) -> Result<PathBuf, FilesError> => quarantine;
     IoRing::give_back(self: &mut Self, data: ReceivedBuffer) => recycle;
     Page::changes_figures(self: &Self) -> bool => resets_stats;
+    PeerConnector::judge_again(self: &Self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> => reverify;
     PeerLinkDriver::has_news(self: &Self) -> bool => has_pending;
     SaslConfig::has_somebody(self: &Self) -> bool => has_users;
     ServerStats::why_not_ready(self: &Self) -> Option<String> => not_ready_reason;
+    ShardDriver::shake_hands(self: &mut Self, ring: &mut IoRing) => advance_handshakes;
 }
 
 impl<T: Send + Sync> CommitReader<T> {

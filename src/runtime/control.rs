@@ -223,8 +223,8 @@ impl CoreHandle {
     }
 
     /// Queues a message and wakes the core.
-    pub fn post(&self, mail: CoreMessage) {
-        self.mailbox.lock().expect("lock poisoned").push(mail);
+    pub fn post(&self, message: CoreMessage) {
+        self.mailbox.lock().expect("lock poisoned").push(message);
         self.waker.ring();
     }
 
@@ -322,8 +322,8 @@ impl ServerShared {
     }
 
     /// Posts to the core that runs the pipeline.
-    pub fn post_pipeline(&self, mail: PipelineMessage) {
-        self.cores[self.pipeline].post(CoreMessage::Pipeline(mail));
+    pub fn post_pipeline(&self, message: PipelineMessage) {
+        self.cores[self.pipeline].post(CoreMessage::Pipeline(message));
     }
 
     /// Returns the client rate limits.
@@ -339,8 +339,8 @@ impl ServerShared {
     }
 
     /// Posts to every core.
-    pub fn post_all(&self, mail: impl Fn() -> CoreMessage) {
-        self.cores.iter().for_each(|core| core.post(mail()));
+    pub fn post_all(&self, message: impl Fn() -> CoreMessage) {
+        self.cores.iter().for_each(|core| core.post(message()));
     }
 }
 

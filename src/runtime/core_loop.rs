@@ -91,7 +91,7 @@ impl CoreLoop {
         shard.apply(now);
         self.handle_events(now);
         let CoreLoop { ring, shard, pipeline, .. } = self;
-        shard.shake_hands(ring);
+        shard.advance_handshakes(ring);
         shard.tick(ring, now);
         shard.submit(ring);
         if let Some(pipeline) = pipeline {
@@ -123,12 +123,12 @@ impl CoreLoop {
     }
 
     fn drain_mailbox(&mut self, now: ClockReading) {
-        for mail in self.server.cores[self.core].take_messages() {
-            match (mail, &mut self.pipeline) {
+        for message in self.server.cores[self.core].take_messages() {
+            match (message, &mut self.pipeline) {
                 (CoreMessage::Exit, _) => self.exiting = true,
-                (CoreMessage::Pipeline(mail), pipeline) => {
+                (CoreMessage::Pipeline(message), pipeline) => {
                     let pipeline = pipeline.as_mut().expect("only the pipeline core receives pipeline messages");
-                    pipeline.on_message(&mut self.ring, mail, now);
+                    pipeline.on_message(&mut self.ring, message, now);
                 }
                 (CoreMessage::Report { to, word }, pipeline) => {
                     let mut report = self.shard.report(word, now);
@@ -142,7 +142,7 @@ impl CoreLoop {
                     // The requester may have timed out.
                     let _ = to.send(report);
                 }
-                (mail, _) => self.shard.on_message(&mut self.ring, mail),
+                (message, _) => self.shard.on_message(&mut self.ring, message),
             }
         }
     }

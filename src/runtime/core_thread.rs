@@ -70,39 +70,39 @@ impl CoreThread {
 }
 
 /// Starts the thread, pinned to `cpu` if given.
-pub fn spawn(seed: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
-    let name = format!("core-{}", seed.links.core);
-    match seed.host {
-        IoBackend::Uring if seed.links.server.plan.has_executors => spawn_hosted(seed, &name, cpu).map(CoreThread::Hosted),
-        _ => spawn_plain(seed, name, cpu).map(CoreThread::Plain),
+pub fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
+    let name = format!("core-{}", args.links.core);
+    match args.host {
+        IoBackend::Uring if args.links.server.plan.has_executors => spawn_hosted(args, &name, cpu).map(CoreThread::Hosted),
+        _ => spawn_plain(args, name, cpu).map(CoreThread::Plain),
     }
 }
 
 /// Starts a thread without glommio.
-fn spawn_plain(seed: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
+fn spawn_plain(args: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result<JoinHandle<()>, StartError> {
     let on_its_core = move || match cpu.map_or(Ok(()), |cpu| sys::stay_on(&[cpu])) {
-        Ok(()) => run(seed),
+        Ok(()) => run(args),
         // The main thread receives this unless another core has already failed.
-        Err(error) => drop(seed.milestones.send(LifecycleEvent::Failed(StartError::Thread(error.to_string())))),
+        Err(error) => drop(args.milestones.send(LifecycleEvent::Failed(StartError::Thread(error.to_string())))),
     };
     std::thread::Builder::new().name(name).spawn(on_its_core).map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn spawn_hosted(seed: CoreThreadArgs, name: &str, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
+fn spawn_hosted(args: CoreThreadArgs, name: &str, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
     LocalExecutorBuilder::new(placement)
         .name(name)
         .io_memory(EXECUTOR_IO_BYTES)
         .ring_depth(EXECUTOR_RING_DEPTH)
         .preempt_timer(EXECUTOR_PREEMPT)
-        .spawn(move || async move { run(seed) })
+        .spawn(move || async move { run(args) })
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn run(seed: CoreThreadArgs) {
+fn run(args: CoreThreadArgs) {
     let _abort = AbortOnPanic;
-    let (milestones, progress, server) = (seed.milestones.clone(), seed.progress.clone(), seed.links.server.clone());
-    match build(seed) {
+    let (milestones, progress, server) = (args.milestones.clone(), args.progress.clone(), args.links.server.clone());
+    match build(args) {
         // The core that failed to load the tree reports the error.
         Ok(None) => {}
         Ok(Some(core)) => {
@@ -118,17 +118,17 @@ fn run(seed: CoreThreadArgs) {
     }
 }
 
-fn build(seed: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
-    let (server, core) = (seed.links.server.clone(), seed.links.core);
-    let ring = IoRing::new(seed.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
+    let (server, core) = (args.links.server.clone(), args.links.core);
+    let ring = IoRing::new(args.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
-    if let busy_poll_us @ 1.. = seed.config.tuning.napi_busy_poll_us
+    if let busy_poll_us @ 1.. = args.config.tuning.napi_busy_poll_us
         && let Err(error) = ring.enable_napi(busy_poll_us)
         && core == 0
     {
         tracing::warn!(%error, "tuning.napi_busy_poll_us has no effect: it needs io_uring on Linux 6.9 or newer");
     }
-    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, .. } = seed;
+    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, .. } = args;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);

@@ -11,17 +11,17 @@
 //! Without a peer secret or certificates, only loopback addresses are dialled or accepted, regardless of the configuration.
 
 mod admission;
-mod complaints;
 mod credentials;
 mod dial;
+mod failure_log;
+mod handshake;
 mod listen;
-mod shake;
 
 use crate::os::listener::{ListenError, TcpListenSocket};
 pub(crate) use admission::LinkAdmission;
-pub use complaints::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 pub use credentials::{PeerCredentials, SharedPeerCredentials};
 use dial::DiallerEvent;
+pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 pub use falconer_core::peer::PeerAddress;
 use falconer_core::peer::{PeerHello, ReplicationView, Roster, SessionKeys};
@@ -100,12 +100,12 @@ pub struct DurableClusterState {
 }
 
 impl SharedClusterState {
-    pub fn new(standing: DurableClusterState) -> SharedClusterState {
-        SharedClusterState(Mutex::new(standing))
+    pub fn new(state: DurableClusterState) -> SharedClusterState {
+        SharedClusterState(Mutex::new(state))
     }
 
-    pub fn set(&self, standing: DurableClusterState) {
-        *self.0.lock().expect("lock is not poisoned") = standing;
+    pub fn set(&self, state: DurableClusterState) {
+        *self.0.lock().expect("lock is not poisoned") = state;
     }
 
     pub(crate) fn get(&self) -> DurableClusterState {
@@ -128,7 +128,7 @@ struct ConnectorState {
     handshake_timeout: Mutex<Duration>,
     identity: Arc<SharedClusterState>,
     established: Box<dyn Fn(PeerLink) + Send + Sync>,
-    complaints: Mutex<LinkFailureThrottle>,
+    throttle: Mutex<LinkFailureThrottle>,
     /// Each peer's address and the channel to its dialler thread.
     diallers: Mutex<BTreeMap<u16, (PeerAddress, mpsc::Sender<DiallerEvent>)>>,
     stopped: AtomicBool,
@@ -175,14 +175,14 @@ impl ConnectorState {
 
     /// Logs a failure, unless the same kind was logged recently.
     fn log_failure(&self, about: LinkFailureSource, kind: LinkFailureKind, peer: Option<u16>, address: Option<&str>, error: &str) {
-        let due = self.complaints.lock().expect("lock is not poisoned").is_due(about, kind, Instant::now());
+        let due = self.throttle.lock().expect("lock is not poisoned").is_due(about, kind, Instant::now());
         if due {
             tracing::warn!(peer, address = address.map(tracing::field::display), %error, "cannot establish peer link");
         }
     }
 
     fn reset_failure_throttle(&self, about: LinkFailureSource) {
-        self.complaints.lock().expect("lock is not poisoned").forget(about);
+        self.throttle.lock().expect("lock is not poisoned").forget(about);
     }
 
     /// Notifies the dialler thread of `peer`, if there is one.
@@ -261,7 +261,7 @@ impl PeerConnector {
             handshake_timeout: Mutex::new(HANDSHAKE_TIMEOUT),
             identity,
             established: Box::new(established),
-            complaints: Mutex::default(),
+            throttle: Mutex::default(),
             diallers: Mutex::default(),
             stopped: AtomicBool::new(false),
         });
@@ -299,8 +299,7 @@ impl PeerConnector {
 
     /// Returns true if `peer` is in the roster and presented a certificate for its address.
     pub(crate) fn is_listed(&self, peer: u16, channel: Option<&PeerTlsSession>) -> bool {
-        self.shared.peers().iter().any(|known| known.server == peer)
-            && channel.is_some_and(|channel| self.judge_again(peer, channel).is_ok())
+        self.shared.peers().iter().any(|known| known.server == peer) && channel.is_some_and(|channel| self.reverify(peer, channel).is_ok())
     }
 
     /// Derives the peers from the roster, and starts and stops diallers to match.
@@ -327,15 +326,15 @@ impl PeerConnector {
         self.shared.silence.as_millis() as u64
     }
 
-    /// Returns true if the credentials differ from `judged`, and sets `judged` to the current ones.
-    pub fn have_changed(&self, judged: &mut Option<Arc<PeerCredentials>>) -> bool {
+    /// Returns true if the credentials differ from `verified_with`, and sets `verified_with` to the current ones.
+    pub fn have_changed(&self, verified_with: &mut Option<Arc<PeerCredentials>>) -> bool {
         let now = self.shared.credentials.get();
-        let before = judged.replace(now.clone());
+        let before = verified_with.replace(now.clone());
         before.is_some_and(|before| !Arc::ptr_eq(&before, &now))
     }
 
     /// Verifies the certificate of an open link against the current trust store and the address of `peer`.
-    pub fn judge_again(&self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> {
+    pub fn reverify(&self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> {
         let peers = self.shared.peers();
         let named = peers.iter().filter(|known| known.server == peer);
         let Some(within) = self.shared.credentials.get().within(channel, named) else { return Ok(()) };

@@ -229,8 +229,8 @@ mod tests {
             ("falconer::za=debug", "unknown log module"),
             ("info falconer=debug", "unknown log module"),
         ] {
-            let said = filter(wrong).unwrap_err();
-            assert!(said.contains(why) && said.contains("falconer::zab"), "{wrong}: {said}");
+            let printed = filter(wrong).unwrap_err();
+            assert!(printed.contains(why) && printed.contains("falconer::zab"), "{wrong}: {printed}");
         }
     }
 }

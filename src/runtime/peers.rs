@@ -192,7 +192,7 @@ impl PeerLinkDriver {
     /// Closes the link and discards its unconsumed messages.
     pub fn disconnect(&mut self, peer: u16, why: &str) {
         let Some(&index) = self.current.get(&peer) else { return };
-        self.events.retain(|news| news.peer() != peer || matches!(news, PeerEvent::Up { .. } | PeerEvent::Down { .. }));
+        self.events.retain(|event| event.peer() != peer || matches!(event, PeerEvent::Up { .. } | PeerEvent::Down { .. }));
         self.close(index, why);
     }
 
@@ -260,20 +260,20 @@ impl PeerLinkDriver {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer is held until the next iteration.
     pub fn next_news(&mut self) -> Option<PeerEvent> {
-        let fallen = &mut self.down_this_iteration;
-        let news = self.events.pop_front_if(|news| !matches!(news, PeerEvent::Up { peer, .. } if fallen.contains(peer)))?;
-        if let PeerEvent::Down { peer, .. } = news {
-            fallen.insert(peer);
+        let went_down = &mut self.down_this_iteration;
+        let event = self.events.pop_front_if(|event| !matches!(event, PeerEvent::Up { peer, .. } if went_down.contains(peer)))?;
+        if let PeerEvent::Down { peer, .. } = event {
+            went_down.insert(peer);
         }
-        if let Some(conn) = self.current.get(&news.peer()).map(|index| &mut self.conns[*index]) {
-            match news {
+        if let Some(conn) = self.current.get(&event.peer()).map(|index| &mut self.conns[*index]) {
+            match event {
                 PeerEvent::Up { .. } => conn.announced = true,
                 // The message may be from the peer's previous link.
                 PeerEvent::Message { .. } => conn.unread = conn.unread.saturating_sub(1),
                 PeerEvent::Down { .. } => {}
             }
         }
-        Some(news)
+        Some(event)
     }
 
     /// Returns a peer from which part of a message has arrived since it was last returned.
@@ -350,7 +350,7 @@ impl PeerLinkDriver {
     /// Closes the links whose certificates fail against the current trust store and membership.
     fn reverify_certificates(&mut self) {
         for (peer, index) in self.current.clone() {
-            let verdict = self.conns[index].tls.as_ref().map_or(Ok(()), |(channel, _)| self.links.judge_again(peer, channel));
+            let verdict = self.conns[index].tls.as_ref().map_or(Ok(()), |(channel, _)| self.links.reverify(peer, channel));
             if let Err(bad) = verdict {
                 self.close(index, &bad.to_string());
             }

@@ -38,7 +38,7 @@ on_each_host! {
 struct PeerTestCore {
     ring: IoRing,
     peers: PeerLinkDriver,
-    news: Vec<PeerEvent>,
+    incoming: Vec<PeerEvent>,
     now_ms: u64,
 }
 
@@ -59,7 +59,7 @@ fn core(host: IoBackend, server: u16) -> PeerTestCore {
     )
     .unwrap();
     let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
-    PeerTestCore { ring, peers: PeerLinkDriver::new(links), news: Vec::new(), now_ms: 0 }
+    PeerTestCore { ring, peers: PeerLinkDriver::new(links), incoming: Vec::new(), now_ms: 0 }
 }
 
 impl PeerTestCore {
@@ -71,7 +71,7 @@ impl PeerTestCore {
         for event in events {
             self.peers.handle(event);
         }
-        self.news.extend(std::iter::from_fn(|| self.peers.next_news()));
+        self.incoming.extend(std::iter::from_fn(|| self.peers.next_news()));
         self.peers.tick(&mut self.ring, self.now_ms);
     }
 
@@ -88,17 +88,20 @@ impl PeerTestCore {
     fn until(&mut self, done: impl Fn(&PeerTestCore) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(10);
         while !done(self) {
-            assert!(Instant::now() < deadline, "timed out; last event: {:?}", self.news.last());
+            assert!(Instant::now() < deadline, "timed out; last event: {:?}", self.incoming.last());
             self.run_iteration();
         }
     }
 
     fn frames(&self) -> Vec<&PeerFrame> {
-        self.news.iter().filter_map(|news| if let PeerEvent::Message { frame, .. } = news { Some(frame) } else { None }).collect()
+        self.incoming
+            .iter()
+            .filter_map(|incoming| if let PeerEvent::Message { frame, .. } = incoming { Some(frame) } else { None })
+            .collect()
     }
 
     fn down(&self) -> Option<&str> {
-        self.news.iter().find_map(|news| if let PeerEvent::Down { why, .. } = news { Some(why.as_str()) } else { None })
+        self.incoming.iter().find_map(|incoming| if let PeerEvent::Down { why, .. } = incoming { Some(why.as_str()) } else { None })
     }
 }
 
@@ -140,7 +143,7 @@ fn lone(host: IoBackend) -> (PeerTestCore, TcpStream, SessionKeys) {
     let mut core = core(host, 2);
     core.peers.add(link(1, near, at_two));
     core.run_iteration();
-    assert!(matches!(core.news[..], [PeerEvent::Up { peer: 1, .. }]));
+    assert!(matches!(core.incoming[..], [PeerEvent::Up { peer: 1, .. }]));
     (core, far, at_one)
 }
 
@@ -167,8 +170,8 @@ fn channels(near: &TcpStream, far: &TcpStream) -> [Option<Box<PeerTlsSession>>; 
     let tls = PeerTlsConfig::without_certificates();
     let (mut one, mut other) = (tls.dial(), tls.listen());
     std::thread::scope(|scope| {
-        scope.spawn(|| one.shake_hands(&mut { near }).unwrap());
-        other.shake_hands(&mut { far }).unwrap();
+        scope.spawn(|| one.complete_handshake(&mut { near }).unwrap());
+        other.complete_handshake(&mut { far }).unwrap();
     });
     [one, other].map(|end| Some(Box::new(end)))
 }
@@ -216,8 +219,8 @@ fn batches_cross(
         two.run_iteration();
         one.run_iteration();
     }
-    for (news, message) in one.news.drain(..).skip(1).zip(&sent) {
-        let PeerEvent::Message { peer: 2, frame } = news else { panic!("{news:?}") };
+    for (incoming, message) in one.incoming.drain(..).skip(1).zip(&sent) {
+        let PeerEvent::Message { peer: 2, frame } = incoming else { panic!("{incoming:?}") };
         assert!(frame.fields == message.head[4..]);
         if let Some(batch) = &message.batch {
             let came = frame.batch.expect("the frame has a batch").check().expect("the batch is intact");
@@ -260,7 +263,7 @@ fn a_broken_seal_and_a_stream_that_ends_take_the_link_down(host: IoBackend) {
     far.write_all(&bytes).unwrap();
     core.until(|core| core.down().is_some());
     assert!(core.down().unwrap().contains("MAC") && core.frames().len() == 1, "the frame before the corrupt one is delivered");
-    assert!(matches!(core.news[..], [PeerEvent::Up { peer: 1, .. }, PeerEvent::Message { .. }, PeerEvent::Down { peer: 1, .. }]));
+    assert!(matches!(core.incoming[..], [PeerEvent::Up { peer: 1, .. }, PeerEvent::Message { .. }, PeerEvent::Down { peer: 1, .. }]));
     core.until(|core| core.peers.conns.is_empty());
     assert_eq!(far.read(&mut [0; 10]).unwrap(), 0);
 
@@ -308,13 +311,13 @@ fn a_new_link_takes_the_place_of_the_old_one(host: IoBackend) {
     core.peers.add(link(1, near, at_two));
     core.peers.send(1, small(7));
     core.run_iteration();
-    assert!(matches!(core.news[1..], [PeerEvent::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
+    assert!(matches!(core.incoming[1..], [PeerEvent::Down { peer: 1, .. }]), "`Up` is held until the iteration after `Down`");
     core.peers.send(1, small(7));
     core.run_iteration();
     core.peers.send(1, small(8));
     core.run_iteration();
     core.run_iteration();
-    assert!(matches!(core.news[1..], [PeerEvent::Down { peer: 1, .. }, PeerEvent::Up { peer: 1, .. }]));
+    assert!(matches!(core.incoming[1..], [PeerEvent::Down { peer: 1, .. }, PeerEvent::Up { peer: 1, .. }]));
     let expected = sealed(&mut same, &small(8));
     let mut came = vec![0; expected.len()];
     new_far.read_exact(&mut came).unwrap();

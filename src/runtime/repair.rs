@@ -93,15 +93,15 @@ fn write_record(disk: &FileDisk, record: &RepairRecord) -> Result<(), Errno> {
 pub(crate) fn restart_without_bad_snapshot(disk: &FileDisk, config: &Config, recovered: &RecoveredLog, error: LoadError) -> StartError {
     let (LoadError::Records(_), Some(snapshot)) = (&error, recovered.snapshot) else { return error.into() };
     let path = disk.dirs().0.join(snapshot.file_name());
-    let aside = path.with_file_name(format!("corrupt-{}", snapshot.file_name()));
+    let quarantined = path.with_file_name(format!("corrupt-{}", snapshot.file_name()));
     let has_peers = config.ensemble.as_ref().is_some_and(|ensemble| ensemble.servers.len() > 1 || recovered.superblock.has_seen_peers());
-    if let Err(error) = std::fs::rename(&path, &aside) {
+    if let Err(error) = std::fs::rename(&path, &quarantined) {
         tracing::warn!(path = %path.display(), %error, "cannot rename the corrupt snapshot");
     } else if has_peers || recovery::inspect(disk).is_ok() {
-        tracing::error!(path = %aside.display(), %error, "renamed a corrupt snapshot");
+        tracing::error!(path = %quarantined.display(), %error, "renamed a corrupt snapshot");
         restart("the data will be recovered without the corrupt snapshot");
-    } else if let Err(error) = std::fs::rename(&aside, &path) {
-        tracing::warn!(path = %aside.display(), %error, "cannot restore the name of the corrupt snapshot");
+    } else if let Err(error) = std::fs::rename(&quarantined, &path) {
+        tracing::warn!(path = %quarantined.display(), %error, "cannot restore the name of the corrupt snapshot");
     }
     error.into()
 }

@@ -186,7 +186,7 @@ impl ShardDriver {
     }
 
     /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this iteration's budget.
-    pub fn shake_hands(&mut self, ring: &mut IoRing) {
+    pub fn advance_handshakes(&mut self, ring: &mut IoRing) {
         if !self.tls.are_waiting() {
             return;
         }
@@ -260,8 +260,8 @@ impl ShardDriver {
     }
 
     /// Handles a control message addressed to the shard.
-    pub fn on_message(&mut self, ring: &mut IoRing, mail: CoreMessage) {
-        match mail {
+    pub fn on_message(&mut self, ring: &mut IoRing, message: CoreMessage) {
+        match message {
             CoreMessage::Certificates(acceptor) => self.tls.set_acceptor(acceptor),
             CoreMessage::Serve(listener, port) => {
                 self.listeners.push(ShardListener { listener, port, accepting: false });

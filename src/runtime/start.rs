@@ -223,8 +223,8 @@ impl RunningServer {
         let background = BackgroundThreads::start(&disk, &server, placements.apply)?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
-        let standing = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
-        let introduction = Arc::new(SharedClusterState::new(standing));
+        let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
+        let introduction = Arc::new(SharedClusterState::new(state));
         let queries = admin_thread::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
@@ -257,7 +257,7 @@ impl RunningServer {
             if core == placements.cores().len() {
                 let listeners = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
-                let seed = learners::ZkLearnerThreadArgs {
+                let args = learners::ZkLearnerThreadArgs {
                     ends: links,
                     listeners,
                     first_view,
@@ -266,10 +266,10 @@ impl RunningServer {
                     progress,
                     milestones,
                 };
-                cores.push(CoreThread::Plain(learners::spawn(seed)?));
+                cores.push(CoreThread::Plain(learners::spawn(args)?));
                 continue;
             }
-            let seed = CoreThreadArgs {
+            let args = CoreThreadArgs {
                 host,
                 links,
                 ends: if core == server.pipeline { ends.take() } else { None },
@@ -281,7 +281,7 @@ impl RunningServer {
                 progress: progress.clone(),
                 milestones: sender.clone(),
             };
-            cores.push(spawn(seed, placements.cores()[core])?);
+            cores.push(spawn(args, placements.cores()[core])?);
         }
         server.set_rates(RateLimiter::new(config.limits.rates.clone()));
         let (backlog, alone) = (config.client.backlog, config.ensemble.is_none());

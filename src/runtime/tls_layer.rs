@@ -66,7 +66,7 @@ impl TlsLayer {
     /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
     pub fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
         let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
-        Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.judge_again(&acceptor))))
+        Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.reverify(&acceptor))))
     }
 
     /// Registers a new connection on a port of the given kind.

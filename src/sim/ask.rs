@@ -217,7 +217,7 @@ impl SimRequest {
     pub fn makes_ephemeral(&self) -> bool {
         match self {
             SimRequest::Create { op, mode, .. } => mode.is_ephemeral() && *op != opcode::CREATE_CONTAINER,
-            SimRequest::Multi(asks) => asks.iter().any(SimRequest::makes_ephemeral),
+            SimRequest::Multi(requests) => requests.iter().any(SimRequest::makes_ephemeral),
             _ => false,
         }
     }
@@ -244,7 +244,7 @@ impl SimRequest {
 
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            SimRequest::Reconfig(wish) => wish.encode(out),
+            SimRequest::Reconfig(intent) => intent.encode(out),
             SimRequest::Lead { server } => write_i32(out, i32::from(*server)),
             SimRequest::Replace | SimRequest::CloseSession | SimRequest::WhoAmI | SimRequest::Ping => {}
             SimRequest::Create { op, path, data, acl, mode, ttl_ms } => {
@@ -289,8 +289,8 @@ impl SimRequest {
                 write_string(out, path);
                 write_bool(out, *watch);
             }
-            SimRequest::Multi(asks) | SimRequest::MultiRead(asks) => {
-                for ask in asks {
+            SimRequest::Multi(requests) | SimRequest::MultiRead(requests) => {
+                for ask in requests {
                     write_multi_header(out, ask.opcode(), false, -1);
                     ask.encode(out);
                 }

@@ -54,7 +54,7 @@ impl SimClientStats {
 
 /// The misbehaviours enabled for a client.
 #[derive(Clone, Copy, Default, Debug)]
-struct Misbehaviours {
+struct ClientFaults {
     falls_silent: bool,
     stops_reading: bool,
     halves_frames: bool,
@@ -63,10 +63,10 @@ struct Misbehaviours {
     stays_away: bool,
 }
 
-impl Misbehaviours {
-    fn roll(focus: WorkloadFocus, rng: &mut SimRng) -> Misbehaviours {
+impl ClientFaults {
+    fn roll(focus: WorkloadFocus, rng: &mut SimRng) -> ClientFaults {
         let mut bad = || rng.chance(25);
-        let misbehaviours = Misbehaviours {
+        let faults = ClientFaults {
             falls_silent: bad(),
             stops_reading: bad(),
             halves_frames: bad(),
@@ -76,9 +76,9 @@ impl Misbehaviours {
         };
         match focus {
             // Recipes give no guarantees to clients that share a session.
-            WorkloadFocus::Recipes => Misbehaviours { takes_over: false, ..misbehaviours },
-            WorkloadFocus::Permissions => Misbehaviours { takes_over: true, ..misbehaviours },
-            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => misbehaviours,
+            WorkloadFocus::Recipes => ClientFaults { takes_over: false, ..faults },
+            WorkloadFocus::Permissions => ClientFaults { takes_over: true, ..faults },
+            WorkloadFocus::Everything | WorkloadFocus::Registers | WorkloadFocus::Restores | WorkloadFocus::LargeTree => faults,
         }
     }
 }
@@ -108,7 +108,7 @@ pub struct SimClient {
     pub(crate) tests_quota: bool,
     id: u64,
     rng: SimRng,
-    misbehaviours: Misbehaviours,
+    faults: ClientFaults,
     /// Reconnects at once when its connection breaks.
     eager: bool,
     /// Reads are linearizable without a preceding sync.
@@ -159,7 +159,7 @@ impl SimClient {
             must_write: false,
             tests_quota: false,
             id,
-            misbehaviours: Misbehaviours::roll(focus, &mut rng),
+            faults: ClientFaults::roll(focus, &mut rng),
             linearizable_reads,
             eager: focus == WorkloadFocus::Registers,
             only_reads: focus == WorkloadFocus::Registers && id % 2 == 1,
@@ -200,7 +200,7 @@ impl SimClient {
 
     /// Disables all misbehaviour.
     pub fn behave(&mut self) {
-        self.misbehaviours = Misbehaviours::default();
+        self.faults = ClientFaults::default();
         (self.silent_until_ms, self.deaf_until_ms, self.next_connect_ms) = (0, 0, 0);
     }
 
@@ -246,17 +246,17 @@ impl SimClient {
     /// Sends the handshake on a new connection. Returns the checker's id for it.
     pub fn connect(&mut self, checker: &mut ClientChecker, now_ms: u64) -> CheckedConnId {
         assert!(self.link.is_none(), "one connection at a time");
-        if self.misbehaviours.stays_away && self.rng.chance(20) {
+        if self.faults.stays_away && self.rng.chance(20) {
             self.forget_session(checker);
         }
-        if self.borrowed && !self.misbehaviours.takes_over {
+        if self.borrowed && !self.faults.takes_over {
             // Keeps two well-behaved clients from competing for a session forever.
             self.forget_session(checker);
         }
-        if self.misbehaviours.takes_over && self.rng.chance(30) {
+        if self.faults.takes_over && self.rng.chance(30) {
             self.take_over(checker);
         }
-        self.lied = self.session != 0 && self.misbehaviours.lies && self.rng.chance(30);
+        self.lied = self.session != 0 && self.faults.lies && self.rng.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
         let timeout_ms = if self.is_patient { 60_000 } else { *self.rng.pick(&[4000, 4000, 2500, 100, 60_000]) };
@@ -321,7 +321,7 @@ impl SimClient {
         self.stash.clear();
         let away_ms = if self.eager {
             10
-        } else if self.misbehaviours.stays_away && self.rng.chance(20) {
+        } else if self.faults.stays_away && self.rng.chance(20) {
             self.timeout_ms * 2
         } else {
             self.timeout_ms / 10
@@ -334,10 +334,10 @@ impl SimClient {
         if !self.attached || self.closing || self.waiting >= WAITING_MAX || now_ms < self.silent_until_ms {
             return;
         }
-        if self.misbehaviours.falls_silent && rng.chance(1) {
+        if self.faults.falls_silent && rng.chance(1) {
             self.silent_until_ms = now_ms + self.timeout_ms * 2;
         }
-        if self.misbehaviours.stops_reading && rng.chance(2) {
+        if self.faults.stops_reading && rng.chance(2) {
             self.deaf_until_ms = now_ms + rng.below(self.timeout_ms as usize) as u64;
         }
         if let Some(recipe) = &mut self.recipe {
@@ -446,7 +446,7 @@ impl SimClient {
         let start = self.outgoing.len();
         ask.encode_frame(xid, &mut self.outgoing);
         let len = self.outgoing.len() - start;
-        if self.misbehaviours.halves_frames && self.rng.chance(5) {
+        if self.faults.halves_frames && self.rng.chance(5) {
             self.stash = self.outgoing.split_off(start + self.rng.below(len));
         }
         self.closing = matches!(ask, SimRequest::CloseSession);

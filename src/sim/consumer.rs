@@ -52,7 +52,7 @@ pub(crate) struct SimConsumer {
     role: Role,
     rng: SimRng,
     session: (i64, [u8; 16]),
-    is_welcomed: bool,
+    has_session: bool,
     heard_ms: u64,
     pinged_ms: u64,
     /// The consumer grants no credit before this time.
@@ -79,7 +79,7 @@ impl SimConsumer {
             role: if is_watcher { Role::Watcher(None) } else { Role::Feed(feed) },
             rng,
             session: (0, [0; 16]),
-            is_welcomed: false,
+            has_session: false,
             heard_ms: 0,
             pinged_ms: 0,
             busy_until_ms: 0,
@@ -96,7 +96,7 @@ impl SimConsumer {
 
     /// Starts the handshake on a new connection.
     pub fn connect(&mut self, now_ms: u64) {
-        (self.is_welcomed, self.is_gone, self.heard_ms) = (false, false, now_ms);
+        (self.has_session, self.is_gone, self.heard_ms) = (false, false, now_ms);
         let last_zxid_seen = match &mut self.role {
             Role::Feed(feed) => {
                 (feed.progress, feed.requested) = (None, None);
@@ -118,7 +118,7 @@ impl SimConsumer {
     pub fn act(&mut self, checker: &ClientChecker, now_ms: u64) {
         let drops_in = if self.is_watcher() { 400 } else { 60 };
         self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3 || !self.behaves && self.rng.below(drops_in) == 0;
-        if self.is_gone || !self.is_welcomed {
+        if self.is_gone || !self.has_session {
             return;
         }
         if now_ms >= self.pinged_ms + TIMEOUT_MS / 5 {
@@ -166,7 +166,7 @@ impl SimConsumer {
             return;
         }
         self.heard_ms = context.now_ms;
-        if !self.is_welcomed {
+        if !self.has_session {
             return self.on_handshake(&ConnectResponse::decode(frame).expect("a handshake response"));
         }
         let mut reader = JuteReader::new(frame);
@@ -216,7 +216,7 @@ impl SimConsumer {
         if response.session == 0 {
             return self.lose_session();
         }
-        (self.session, self.is_welcomed) = ((response.session, response.password.try_into().expect("16 bytes")), true);
+        (self.session, self.has_session) = ((response.session, response.password.try_into().expect("16 bytes")), true);
         Request::Auth { scheme: "digest".into(), credentials: Some(self.credentials) }.encode_frame(xid::AUTH, &mut self.outgoing);
         let Interest { path, is_recursive, .. } = self.interest;
         match &self.role {

@@ -39,7 +39,7 @@ pub struct InvariantChecker {
     calls: BTreeMap<(u16, u16, u32), EpochKind>,
     servers: BTreeMap<u16, ObservedServer>,
     /// Servers whose disk was replaced and not yet admitted.
-    outsiders: BTreeSet<u16>,
+    non_members: BTreeSet<u16>,
 }
 
 /// The observed state of one server.
@@ -95,7 +95,7 @@ impl InvariantChecker {
             votes: BTreeMap::new(),
             calls: BTreeMap::new(),
             servers,
-            outsiders: BTreeSet::new(),
+            non_members: BTreeSet::new(),
         }
     }
 
@@ -136,7 +136,7 @@ impl InvariantChecker {
     /// Whether `other` is admitted, and has every committed batch that the disk of `server` holds.
     pub(crate) fn has_all_commits_of(&self, other: u16, server: u16) -> bool {
         let last = self.committed.iter().rfind(|position| self.servers[&server].has(**position));
-        !self.outsiders.contains(&other) && last.is_none_or(|last| self.servers[&other].has(*last))
+        !self.non_members.contains(&other) && last.is_none_or(|last| self.servers[&other].has(*last))
     }
 
     /// Asserts that a disconnect between correct servers has a benign cause (A9).
@@ -276,14 +276,14 @@ impl InvariantChecker {
         *self.seen(server) = ObservedServer { wiped: true, lost, lost_floor: lost_floor.max(floor), ..ObservedServer::default() };
         self.votes.retain(|(voter, _), _| *voter != server);
         if !self.committed.is_empty() {
-            self.outsiders.insert(server);
+            self.non_members.insert(server);
         }
     }
 
     /// Records that a disk was rolled back to an old copy. The server votes as usual, but its vote must not count.
     pub fn put_back(&mut self, server: u16) {
         self.wiped(server);
-        self.outsiders.remove(&server);
+        self.non_members.remove(&server);
     }
 
     /// Records a server's current disk id.
@@ -302,9 +302,12 @@ impl InvariantChecker {
     fn admitted(&mut self, server: u16, incarnation: u128, position: LogPosition) {
         let others =
             self.ensemble.is_quorum(|voter| voter != server && (self.servers[&voter].has(position) || self.servers[&voter].had(position)));
-        assert!(others || !self.outsiders.contains(&server), "R3: server {server} is admitted by {position:x?}, which too few others have");
+        assert!(
+            others || !self.non_members.contains(&server),
+            "R3: server {server} is admitted by {position:x?}, which too few others have"
+        );
         if self.servers[&server].incarnation == incarnation {
-            self.outsiders.remove(&server);
+            self.non_members.remove(&server);
         }
     }
 
@@ -331,7 +334,7 @@ impl InvariantChecker {
                 assert!(promised >= *epoch, "D2: server {server} announces epoch {epoch}, but has promised only {promised}");
             }
             PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
-                assert!(!member || !self.outsiders.contains(&server), "A4: server {server} votes with a disk that is not admitted");
+                assert!(!member || !self.non_members.contains(&server), "A4: server {server} votes with a disk that is not admitted");
                 self.votes(server, to, *epoch, table);
             }
             PeerMessage::Ack { upto, .. } if upto.zxid > Zxid::ZERO => {

@@ -19,9 +19,9 @@ struct SimPeerLink {
 #[derive(Default)]
 pub struct SimPeerLinks {
     links: BTreeMap<u16, SimPeerLink>,
-    news: VecDeque<PeerEvent>,
+    events: VecDeque<PeerEvent>,
     /// Peers whose `Down` event was delivered in this loop iteration.
-    fallen: BTreeSet<u16>,
+    went_down: BTreeSet<u16>,
     /// Peers from which part of a message has arrived since the pipeline was last told.
     receiving: BTreeSet<u16>,
 }
@@ -31,7 +31,7 @@ impl SimPeerLinks {
     pub fn up(&mut self, peer: u16, version: u16, generation: u64) {
         self.end(peer);
         self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new(), fragments: Reassembly::default() });
-        self.news.push_back(PeerEvent::Up { peer, version });
+        self.events.push_back(PeerEvent::Up { peer, version });
     }
 
     /// Reports that this generation of the connection to `peer` is closed.
@@ -43,14 +43,14 @@ impl SimPeerLinks {
 
     /// Closes the connection and drops its undelivered events.
     pub fn close(&mut self, peer: u16) {
-        self.news.retain(|news| !matches!(news, PeerEvent::Message { peer: from, .. } if *from == peer));
+        self.events.retain(|events| !matches!(events, PeerEvent::Message { peer: from, .. } if *from == peer));
         self.end(peer);
     }
 
     fn end(&mut self, peer: u16) {
         self.receiving.remove(&peer);
         match self.links.remove(&peer) {
-            Some(link) if link.announced => self.news.push_back(PeerEvent::Down { peer, why: String::new() }),
+            Some(link) if link.announced => self.events.push_back(PeerEvent::Down { peer, why: String::new() }),
             // The link was never announced, so it needs no `Down` event.
             Some(_) => self.forget_last(peer),
             None => {}
@@ -59,12 +59,12 @@ impl SimPeerLinks {
 
     fn forget_last(&mut self, peer: u16) {
         let begin = self
-            .news
+            .events
             .iter()
-            .position(|news| matches!(news, PeerEvent::Up { peer: up, .. } if *up == peer))
+            .position(|events| matches!(events, PeerEvent::Up { peer: up, .. } if *up == peer))
             .expect("an unannounced link has a queued Up event");
-        let later = self.news.split_off(begin);
-        self.news.extend(later.into_iter().filter(|news| news.peer() != peer));
+        let later = self.events.split_off(begin);
+        self.events.extend(later.into_iter().filter(|events| events.peer() != peer));
     }
 
     /// Whether `generation` is the server's current connection to `peer`.
@@ -79,7 +79,7 @@ impl SimPeerLinks {
         while let Some(len) = frame_len(&link.partial).expect("servers send frames") {
             let rest = link.partial.split_off(len);
             let fields = std::mem::replace(&mut link.partial, rest).split_off(4);
-            let mut deliver = |frame| self.news.push_back(PeerEvent::Message { peer, frame });
+            let mut deliver = |frame| self.events.push_back(PeerEvent::Message { peer, frame });
             match link.fragments.on_frame(PeerFrame { fields, batch: None }, &mut deliver) {
                 Ok(true) => {}
                 Ok(false) => self.receiving.extend([peer]),
@@ -104,26 +104,26 @@ impl SimPeerLinks {
 
     /// Returns the next event. An `Up` that follows a `Down` of the same peer waits for the next loop iteration.
     pub fn next_news(&mut self) -> Option<PeerEvent> {
-        let fallen = &self.fallen;
-        let news = self.news.pop_front_if(|news| !matches!(news, PeerEvent::Up { peer, .. } if fallen.contains(peer)))?;
-        match &news {
+        let went_down = &self.went_down;
+        let events = self.events.pop_front_if(|events| !matches!(events, PeerEvent::Up { peer, .. } if went_down.contains(peer)))?;
+        match &events {
             PeerEvent::Up { peer, .. } => {
                 if let Some(link) = self.links.get_mut(peer) {
                     link.announced = true;
                 }
             }
-            PeerEvent::Down { peer, .. } => drop(self.fallen.insert(*peer)),
+            PeerEvent::Down { peer, .. } => drop(self.went_down.insert(*peer)),
             PeerEvent::Message { .. } => {}
         }
-        Some(news)
+        Some(events)
     }
 
     pub fn end_turn(&mut self) {
-        self.fallen.clear();
+        self.went_down.clear();
     }
 
     /// Whether any event is pending.
     pub fn has_pending(&self) -> bool {
-        !self.news.is_empty()
+        !self.events.is_empty()
     }
 }

@@ -270,7 +270,7 @@ impl SimPlan {
         plan.local_sessions = SimRng::new(seed ^ 0x11ac).chance(20) && plan.servers() > 1 && plan.focus != WorkloadFocus::Restores;
         plan.roll_slow_network(&mut SimRng::new(seed ^ 0x510e));
         // The previous release finds no flipped bit.
-        if plan.edited_list().is_none() && !plan.is_lastingly_slow() && plan.story != Some(Scenario::FlippedBits) {
+        if plan.edited_list().is_none() && !plan.has_sustained_slowness() && plan.story != Some(Scenario::FlippedBits) {
             plan.roll_upgrades(&mut SimRng::new(seed ^ 0x0b5e));
         }
         plan.local_sessions &= plan.voters > 1;
@@ -283,7 +283,7 @@ impl SimPlan {
             plan.focus = WorkloadFocus::LargeTree;
         }
         // Consumers would see the quota's usage, which changes without a transaction.
-        let is_plain = plan.focus == WorkloadFocus::Everything && plan.consumers == 0 && !plan.is_lastingly_slow();
+        let is_plain = plan.focus == WorkloadFocus::Everything && plan.consumers == 0 && !plan.has_sustained_slowness();
         plan.quota = is_plain && SimRng::new(seed ^ 0x9074).chance(12);
         // The visitor compares with the commits, which do not include the state that `recover` writes.
         let is_replicated = plan.voters > 1 && plan.story != Some(Scenario::LostMajority);

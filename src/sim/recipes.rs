@@ -73,9 +73,9 @@ pub struct Recipes {
     tokens: BTreeMap<&'static str, u64>,
     produced: BTreeSet<String>,
     taken: BTreeSet<String>,
-    perhaps_taken: BTreeSet<String>,
+    maybe_taken: BTreeSet<String>,
     added: u64,
-    perhaps_added: u64,
+    maybe_added: u64,
     held: u64,
 }
 
@@ -231,11 +231,11 @@ impl Recipe {
         match &self.step {
             RecipeStep::Enter | RecipeStep::Leave { .. } => self.step = RecipeStep::Look,
             RecipeStep::Take { item } => {
-                recipes.perhaps_taken.insert(item.clone());
+                recipes.maybe_taken.insert(item.clone());
                 self.step = RecipeStep::Choose;
             }
             RecipeStep::Add { .. } => {
-                recipes.perhaps_added += 1;
+                recipes.maybe_added += 1;
                 self.step = RecipeStep::Count;
             }
             _ => {}
@@ -303,14 +303,14 @@ impl Recipes {
     pub fn finish(&self, model: &Model) {
         let left: BTreeSet<String> = model.children(QUEUE).map(|name| format!("{QUEUE}/{name}")).collect();
         for item in &self.produced {
-            let accounted = left.contains(item) || self.taken.contains(item) || self.perhaps_taken.contains(item);
+            let accounted = left.contains(item) || self.taken.contains(item) || self.maybe_taken.contains(item);
             assert!(accounted, "X2: {item} is gone but no client took it");
         }
         let again = left.intersection(&self.taken).next();
         assert!(again.is_none(), "X2: {again:?} was taken but still exists");
         if let Some(data) = model.data(COUNTER) {
             let value = u64::from_be_bytes(data.try_into().expect("eight bytes"));
-            let range = self.added..=self.added + self.perhaps_added;
+            let range = self.added..=self.added + self.maybe_added;
             assert!(range.contains(&value), "X3: the counter is {value}, increments were {range:?}");
         }
     }

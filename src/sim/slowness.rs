@@ -53,7 +53,7 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 impl SimPlan {
-    pub(crate) fn is_lastingly_slow(&self) -> bool {
+    pub(crate) fn has_sustained_slowness(&self) -> bool {
         self.story == Some(Scenario::LastingSlowness)
     }
 

@@ -157,7 +157,7 @@ impl RequestMix {
     }
 
     /// Returns a random reconfiguration, occasionally without any voter.
-    fn wish(&self, rng: &mut SimRng) -> ReconfigSpec {
+    fn intent(&self, rng: &mut SimRng) -> ReconfigSpec {
         let all = rng.chance(60);
         let (mut joining, mut leaving) = (Vec::new(), Vec::new());
         for server in 1..=self.servers {
@@ -244,7 +244,7 @@ impl RequestMix {
             RequestClass::RemoveWatches => SimRequest::RemoveWatches { path, kind: rng.below(7) as i32 },
             RequestClass::CheckWatches => SimRequest::CheckWatches { path, kind: rng.below(7) as i32 },
             RequestClass::Auth => SimRequest::Auth { credentials: rng.pick(&[&b"bob:secret"[..], b"eve:x", b"bare", SUPER]).to_vec() },
-            RequestClass::Reconfig => SimRequest::Reconfig(self.wish(rng)),
+            RequestClass::Reconfig => SimRequest::Reconfig(self.intent(rng)),
             RequestClass::Lead => SimRequest::Lead { server: 1 + rng.below(usize::from(self.servers)) as u16 },
             RequestClass::Close => SimRequest::CloseSession,
             RequestClass::Restore => restore(rng),

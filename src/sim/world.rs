@@ -198,8 +198,8 @@ pub struct World {
     version_led: u16,
     faults_over: bool,
     /// Time until which new leaders are deposed.
-    usurped_until_us: u64,
-    usurped_epoch: u32,
+    claimed_until_us: u64,
+    claimed_epoch: u32,
     /// A leader that is about to be deposed, and the number of messages that it receives first.
     usurper: Option<(u16, usize)>,
     /// Time until which servers are killed after installing a snapshot.
@@ -242,8 +242,8 @@ impl World {
             digests: BTreeMap::new(),
             version_led: 0,
             faults_over: false,
-            usurped_until_us: 0,
-            usurped_epoch: 0,
+            claimed_until_us: 0,
+            claimed_epoch: 0,
             usurper: None,
             interrupted_until_us: 0,
             liars: BTreeSet::new(),
@@ -259,8 +259,8 @@ impl World {
             let reads = if world.plan.upgrades { version::OLDEST } else { version::NEWEST };
             world.machines.insert(server, SimMachine { reads, list: first.has(2).then_some(first), is_off: !first.has(server), ..machine });
             world.format(server, false);
-            let comes_late = world.plan.founded && server == world.plan.voters;
-            let delay_us = world.rng.below(if comes_late { 2_000_000 } else { 50_000 }) as u64;
+            let starts_late = world.plan.founded && server == world.plan.voters;
+            let delay_us = world.rng.below(if starts_late { 2_000_000 } else { 50_000 }) as u64;
             world.at(delay_us, SimEvent::Restart { server });
         }
         for client in 0..world.plan.clients {
@@ -391,7 +391,7 @@ impl World {
         if let Some(epoch) = leads {
             self.invariants.leads(server, epoch, |position| process.pipeline.node().has(position));
             self.check_version(server, process.pipeline.journal().superblock().version);
-            self.usurp(server, epoch);
+            self.claim_epoch(server, epoch);
         }
         self.machines.get_mut(&server).expect("the machine exists").process = Some(process);
         self.outs(server, incarnation, outs);
@@ -409,11 +409,11 @@ impl World {
                 return;
             }
             let now_ms = world.clock_ms(server);
-            let news = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
+            let events = process.shard_turn(shard, now_ms, |state| world.agree(server, state));
             let astray = process.shards[shard].replica.stats().answers_astray;
             assert_eq!(astray, 0, "E2: shard {shard} of server {server} receives unexpected responses");
             world.wake_shard(process, server, shard, 50_000);
-            if news {
+            if events {
                 world.wake_pipeline(process, server, 5);
             }
         });

@@ -173,8 +173,8 @@ impl Workload for Discovery {
         }
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, DiscoveryStep>, told: &WatchEvent<'_>) {
-        if told.kind == event::NODE_CHILDREN_CHANGED {
+    fn event(&mut self, handle: &mut ConnectionHandle<'_, DiscoveryStep>, notification: &WatchEvent<'_>) {
+        if notification.kind == event::NODE_CHILDREN_CHANGED {
             let Some(seen) = self.watched[handle.index].take() else {
                 let text = format!("{}: unexpected or duplicate event", self.name(handle.index));
                 return handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));

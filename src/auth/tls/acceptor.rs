@@ -154,9 +154,9 @@ impl TlsAcceptor {
         Ok(TlsAcceptor { configs, clients, expires_unix_s, own, lists_due_unix_s })
     }
 
-    /// See [`Certificate::unfit_for_server`].
-    pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
-        Certificate::read(&self.own).expect("parsed in `new`").unfit_for_server(unix_s)
+    /// See [`Certificate::server_use_problem`].
+    pub fn validity_problem(&self, unix_s: i64) -> Option<&'static str> {
+        Certificate::read(&self.own).expect("parsed in `new`").server_use_problem(unix_s)
     }
 
     /// Returns true if a revocation list is past its `nextUpdate`. Certificates revoked since it was issued are still accepted.

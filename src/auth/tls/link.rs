@@ -125,9 +125,9 @@ impl PeerTlsConfig {
         })
     }
 
-    /// See [`Certificate::unfit_for_server`]. Returns `None` for a generated certificate.
-    pub fn unfit(&self, unix_s: i64) -> Option<&'static str> {
-        self.expires_unix_s.and_then(|_| Certificate::read(&self.own.cert[0])?.unfit_for_server(unix_s))
+    /// See [`Certificate::server_use_problem`]. Returns `None` for a generated certificate.
+    pub fn validity_problem(&self, unix_s: i64) -> Option<&'static str> {
+        self.expires_unix_s.and_then(|_| Certificate::read(&self.own.cert[0])?.server_use_problem(unix_s))
     }
 
     /// Returns true if peer certificates are verified.
@@ -211,7 +211,7 @@ impl PeerTlsSession {
     }
 
     /// Completes the TLS handshake on a blocking socket.
-    pub fn shake_hands(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
+    pub fn complete_handshake(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
         while self.tls.is_handshaking() {
             self.tls.complete_io(socket)?;
         }

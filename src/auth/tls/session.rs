@@ -98,7 +98,7 @@ impl TlsSession {
     }
 
     /// Verifies the client's certificate again, against `acceptor`. A client without a certificate passes.
-    pub fn judge_again(&self, acceptor: &TlsAcceptor) -> Result<(), TlsSessionError> {
+    pub fn reverify(&self, acceptor: &TlsAcceptor) -> Result<(), TlsSessionError> {
         let Some((own, others)) = self.tls.peer_certificates().and_then(<[_]>::split_first) else { return Ok(()) };
         acceptor.clients.verify_client_cert(own, others, UnixTime::now()).map(|_| ()).map_err(TlsSessionError::Distrusted)
     }

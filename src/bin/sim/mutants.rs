@@ -29,7 +29,7 @@ pub fn activate(name: Option<&str>) {
 struct MutantDetection {
     seed: u64,
     seeds: u64,
-    said: String,
+    printed: String,
 }
 
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
@@ -53,7 +53,7 @@ pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
             _ => println!("{name} SURVIVES {} of {} hunts, {after:.1} s: {what}", caught.len() - seeds.len(), caught.len()),
         }
         if let Some(caught) = caught.iter().flatten().next() {
-            println!("      seed {}: {}", caught.seed, caught.said);
+            println!("      seed {}: {}", caught.seed, caught.printed);
         }
         if seeds.len() < caught.len() {
             survivors.push(*name);
@@ -93,11 +93,11 @@ fn hunt_one(args: &SimArgs, seconds: f64, name: &str, first: u64) -> Option<Muta
     let text = String::from_utf8_lossy(&output.stderr);
     let mut lines = text.lines();
     let seed = lines.next().and_then(|line| line.split(' ').nth(1)).and_then(|seed| seed.parse().ok()).unwrap_or(first);
-    let said = lines.nth(1).unwrap_or("").chars().take(110).collect();
+    let printed = lines.nth(1).unwrap_or("").chars().take(110).collect();
     if let Some(directory) = &args.collect {
         passes_without(&directory.join(format!("{name}.toml")));
     }
-    Some(MutantDetection { seed, seeds: seed - first + 1, said })
+    Some(MutantDetection { seed, seeds: seed - first + 1, printed })
 }
 
 /// Exits if the plan fails without the mutant, which indicates a different bug.

@@ -87,8 +87,8 @@ impl PlanShrinker<'_> {
         command.arg("--no-shrink").arg("--plan").arg(&self.file);
         command.args(self.args.mutant.iter().flat_map(|name| ["--mutant", name]));
         command.args(self.args.events.iter().flat_map(|n| ["--events".to_string(), n.to_string()]));
-        let said =
+        let printed =
             |output: std::process::Output| String::from_utf8_lossy(&output.stderr).lines().any(|line| line.starts_with(self.promise));
-        command.output().is_ok_and(said)
+        command.output().is_ok_and(printed)
     }
 }

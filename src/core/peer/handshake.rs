@@ -73,7 +73,7 @@ pub struct PeerHandshake {
     nonce: [u8; 32],
     within: Option<TlsBinding>,
     /// The Hello messages exchanged so far.
-    mine: [u8; HELLO_BYTES],
+    own: [u8; HELLO_BYTES],
     theirs: Option<(PeerHello, [u8; HELLO_BYTES])>,
     input: Vec<u8>,
 }
@@ -102,16 +102,16 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
 impl PeerHandshake {
     /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
     pub fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
-        let mine = hello(&me, peer, &secret, &nonce);
-        out.extend_from_slice(&mine);
-        PeerHandshake { role: HandshakeRole::Dials { peer }, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+        let own = hello(&me, peer, &secret, &nonce);
+        out.extend_from_slice(&own);
+        PeerHandshake { role: HandshakeRole::Dials { peer }, me, secret, nonce, within: None, own, theirs: None, input: Vec::new() }
     }
 
     /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
     pub fn listen(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
-        let mine = [0; HELLO_BYTES];
+        let own = [0; HELLO_BYTES];
         let role = HandshakeRole::Listens { known, takes_new: false, unreachable: Vec::new() };
-        PeerHandshake { role, me, secret, nonce, within: None, mine, theirs: None, input: Vec::new() }
+        PeerHandshake { role, me, secret, nonce, within: None, own, theirs: None, input: Vec::new() }
     }
 
     /// Like [`PeerHandshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
@@ -209,8 +209,8 @@ impl PeerHandshake {
         }
         match self.role {
             HandshakeRole::Listens { .. } => {
-                self.mine = hello(&self.me, server, &self.secret, &self.nonce);
-                out.extend_from_slice(&self.mine);
+                self.own = hello(&self.me, server, &self.secret, &self.nonce);
+                out.extend_from_slice(&self.own);
             }
             HandshakeRole::Dials { .. } => self.prove(out),
         }
@@ -252,8 +252,8 @@ impl PeerHandshake {
     fn transcript(&self) -> [u8; 32] {
         let theirs = &self.theirs.as_ref().expect("both Hello messages were exchanged").1;
         let (first, second) = match self.role {
-            HandshakeRole::Dials { .. } => (&self.mine, theirs),
-            HandshakeRole::Listens { .. } => (theirs, &self.mine),
+            HandshakeRole::Dials { .. } => (&self.own, theirs),
+            HandshakeRole::Listens { .. } => (theirs, &self.own),
         };
         let binding = self.within.as_ref().map_or(&[][..], |session| &session.binding);
         *blake3::Hasher::new().update(first).update(second).update(binding).finalize().as_bytes()

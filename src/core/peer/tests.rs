@@ -42,7 +42,7 @@ impl Side {
 }
 
 /// Runs a handshake, letting `meddle` modify each message in transit. Returns the dialler and the listener.
-fn talk(dials: PeerHandshake, first: Vec<u8>, listens: PeerHandshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
+fn exchange(dials: PeerHandshake, first: Vec<u8>, listens: PeerHandshake, meddle: &mut dyn FnMut(usize, &mut Vec<u8>)) -> [Side; 2] {
     let mut sides = [Side::new(listens), Side::new(dials)];
     let mut message = first;
     for step in 0..6 {
@@ -62,19 +62,19 @@ fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey) -> (PeerHandshake, Vec<
 fn shake(
     me: PeerHello,
     peer: u16,
-    mine: PeerSecretKey,
+    own: PeerSecretKey,
     other: PeerHello,
     theirs: PeerSecretKey,
 ) -> [Option<Result<PeerHello, HandshakeRefusal>>; 2] {
-    let (dials, first) = dial(me, peer, mine);
+    let (dials, first) = dial(me, peer, own);
     let listens = PeerHandshake::listen(other, vec![1, 2, 3], theirs, [8; 32]);
-    talk(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+    exchange(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
 }
 
 /// Returns the session keys of the dialler and of the listener.
 fn session() -> (SessionKeys, SessionKeys) {
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = talk(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
+    let [dials, listens] = exchange(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
     (dials.outcome.unwrap().ok().unwrap().keys, listens.outcome.unwrap().ok().unwrap().keys)
 }
 
@@ -136,7 +136,7 @@ fn the_dialler_also_rejects() {
                 change(bytes)
             }
         };
-        talk(dials, first, listens, meddle).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+        exchange(dials, first, listens, meddle).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
     let other = answer(&|bytes| bytes[10] = 2);
     assert_eq!(other, [Some(Err(HandshakeRefusal::NotDialled { wanted: 1, found: 2 })), None]);
@@ -158,7 +158,7 @@ fn input_from_an_unauthenticated_peer_is_bounded() {
         assert!(side.read <= HANDSHAKE_BYTES_MAX);
     }
     let (dials, first) = dial(us(2), 1, secret());
-    let [dials, listens] = talk(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
+    let [dials, listens] = exchange(dials, first, PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]), &mut |_, _| {});
     assert!(dials.read <= HANDSHAKE_BYTES_MAX && listens.read == HANDSHAKE_BYTES_MAX);
 }
 
@@ -167,7 +167,7 @@ fn a_handshake_cannot_be_replayed() {
     let mut heard = Vec::new();
     let (dials, first) = dial(us(2), 1, secret());
     let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
-    talk(dials, first, listens, &mut |step, bytes| {
+    exchange(dials, first, listens, &mut |step, bytes| {
         if step % 2 == 0 {
             heard.push(bytes.clone())
         }
@@ -196,7 +196,7 @@ fn no_bit_of_a_handshake_can_be_changed() {
         for bit in 0..bytes * 8 {
             let (dials, first) = dial(us(2), 1, secret());
             let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
-            let sides = talk(dials, first, listens, &mut |at, message| {
+            let sides = exchange(dials, first, listens, &mut |at, message| {
                 if at == step {
                     message[bit / 8] ^= 1 << (bit % 8);
                     // A Proof holds two MACs, and one valid MAC suffices.
@@ -218,7 +218,7 @@ fn the_handshake_is_bound_to_the_tls_certificate_and_session() {
         let ((mut dials, first), mut listens) = (dial(us(2), 1, secret()), PeerHandshake::listen(us(1), vec![2, 3], secret(), [8; 32]));
         dials.within(TlsBinding { binding: [bindings[0]; 32], vouched: Ok(vec![1]) });
         listens.within(TlsBinding { binding: [bindings[1]; 32], vouched });
-        talk(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
+        exchange(dials, first, listens, &mut |_, _| {}).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
     assert_eq!(meet([5, 5], Ok(vec![2, 3])), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     let by_peer = |told| Some(Err(HandshakeRefusal::ByPeer(told)));

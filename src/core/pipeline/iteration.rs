@@ -241,8 +241,8 @@ impl Pipeline {
     }
 
     fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
-        while let Some(news) = arrivals.next_news() {
-            match news {
+        while let Some(event) = arrivals.next_news() {
+            match event {
                 PeerEvent::Up { peer, version } => {
                     self.integrity.poll.on_peer_up(peer, version);
                     self.node.peer_up(peer, version, now.ms);

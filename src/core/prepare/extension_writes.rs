@@ -120,7 +120,7 @@ impl Preparer {
         let surplus = known_weight.saturating_sub(known) + new.map(|path| paths::weight(path) as usize - 1).sum::<usize>();
         let nodes_max = nodes_max.min(self.weight_left().saturating_sub(surplus));
         let (mut nodes, mut allowed, mut freed) = (1, Ok(()), FreedQuota::default());
-        let mut goes = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
+        let mut remove_one = |path: &str, children: u32, acl: &AclView, data_bytes: usize| {
             nodes += children as usize;
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(context, acl, perm::DELETE);
@@ -132,12 +132,12 @@ impl Preparer {
         };
         for path in &proposed {
             let node = self.view(context, path).expect("the overlay has just listed the node");
-            if !goes(path, node.num_children, &node.acl, node.data_bytes) {
+            if !remove_one(path, node.num_children, &node.acl, node.data_bytes) {
                 return Err(Code::NOT_EMPTY);
             }
         }
         self.for_each_unchanged(context, top, |path, node| {
-            goes(path, node.num_children(), &AclView::Interned(node.acl_id()), node.data_bytes())
+            remove_one(path, node.num_children(), &AclView::Interned(node.acl_id()), node.data_bytes())
         });
         if nodes > nodes_max {
             return Err(Code::NOT_EMPTY);

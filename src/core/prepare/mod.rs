@@ -581,7 +581,7 @@ impl Preparer {
         let proposed = self.overlay.owned_by(context.session);
         // Each parent with the number of children it loses. Siblings are usually adjacent.
         let (mut families, mut freed) = (Vec::<(String, u32)>::new(), FreedQuota::default());
-        let mut goes = |path: &str| {
+        let mut remove_one = |path: &str| {
             let parent = paths::parent(path).expect("the root is not ephemeral");
             match families.last_mut() {
                 Some((last, children)) if last == parent => *children += 1,
@@ -591,10 +591,10 @@ impl Preparer {
                 freed.add(context.state, path, || self.view(context, path).map_or(0, |node| node.data_bytes));
             }
         };
-        proposed.iter().for_each(|path| goes(path));
+        proposed.iter().for_each(|path| remove_one(path));
         context.state.for_each_ephemeral(context.session, |path| {
             if self.overlay.get(path).is_none() {
-                goes(path);
+                remove_one(path);
             }
         });
         if families.is_empty() {

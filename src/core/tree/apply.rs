@@ -178,12 +178,12 @@ impl TreeState {
 
     /// Adds the node's data to the digest. Call after setting the data.
     #[inline]
-    pub(super) fn digest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
+    pub(super) fn digest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
-            let node = self.node(spot.handle);
+            let node = self.node(location.handle);
             let item = node.data_item(path);
             if node.data_bytes() >= digest::LONG_DATA_BYTES {
-                self.long_data.insert((spot.key, path.hash), item);
+                self.long_data.insert((location.key, path.hash), item);
             }
             self.digest_with(|all| all.wrapping_add(item));
         }
@@ -191,11 +191,11 @@ impl TreeState {
 
     /// Removes the node's data from the digest. Call before replacing or deleting the data.
     #[inline]
-    pub(super) fn undigest_data(&mut self, spot: NodeLocation, path: HashedPath<'_>) {
+    pub(super) fn undigest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
-            let is_long = self.node(spot.handle).data_bytes() >= digest::LONG_DATA_BYTES;
-            let known = if is_long { self.long_data.remove(&(spot.key, path.hash)) } else { None };
-            let item = known.unwrap_or_else(|| self.node(spot.handle).data_item(path));
+            let is_long = self.node(location.handle).data_bytes() >= digest::LONG_DATA_BYTES;
+            let known = if is_long { self.long_data.remove(&(location.key, path.hash)) } else { None };
+            let item = known.unwrap_or_else(|| self.node(location.handle).data_item(path));
             self.digest_with(|all| all.wrapping_sub(item));
         }
     }
@@ -269,8 +269,8 @@ impl<'t> TxnApplier<'_, '_, 't> {
     fn change(&mut self, change: &'t ArchivedChange<'t>) -> ApplyResult<()> {
         match change {
             ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
-                let spot = self.create(path, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
-                self.result(|state| OpResult::Created { stat: with_stat.then(|| state.node(spot.handle).stat()) });
+                let location = self.create(path, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
+                self.result(|state| OpResult::Created { stat: with_stat.then(|| state.node(location.handle).stat()) });
             }
             ArchivedChange::Delete { path, .. } => {
                 Removal::new(self).node(path)?;
@@ -280,12 +280,12 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG {
                     return Err("setData uses the version reserved for the membership");
                 }
-                let spot = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
-                self.result(|state| OpResult::DataSet { stat: state.node(spot.handle).stat() });
+                let location = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
+                self.result(|state| OpResult::DataSet { stat: state.node(location.handle).stat() });
             }
             ArchivedChange::SetAcl { path, acl, aversion, .. } => {
-                let spot = self.set_acl(path, acl, aversion.to_native())?;
-                self.result(|state| OpResult::AclSet { stat: state.node(spot.handle).stat() });
+                let location = self.set_acl(path, acl, aversion.to_native())?;
+                self.result(|state| OpResult::AclSet { stat: state.node(location.handle).stat() });
             }
             ArchivedChange::DeleteTree { path, .. } => {
                 Removal::new(self).subtree(path)?;
@@ -305,9 +305,9 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     #[expect(clippy::ptr_arg, reason = "a clone of the Cow keeps borrowing from the transaction")]
-    fn record_change(&mut self, kind: ChangeKind, path: &Cow<'t, str>, spot: NodeLocation) {
+    fn record_change(&mut self, kind: ChangeKind, path: &Cow<'t, str>, location: NodeLocation) {
         if self.want.paths {
-            let node = self.state.node(spot.handle);
+            let node = self.state.node(location.handle);
             let parent_acl = self.state.numbered(node.node().parent()).acl_id();
             self.out.changes.push(NodeChange { kind, path: path.clone(), acl: node.acl_id(), parent_acl });
         }
@@ -340,25 +340,25 @@ impl<'t> TxnApplier<'_, '_, 't> {
     ) -> ApplyResult<NodeLocation> {
         let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
         let (hashed, parent_number) = (HashedPath::of(path), self.parent_number(parent_path)?);
-        let mut spot = self.vacant_location(path, parent_number, parent_creates)?;
+        let mut location = self.vacant_location(path, parent_number, parent_creates)?;
         let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
         self.state.begin_create(parent_number, parent_path);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = NodeHeader::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
         let (heap, root) = self.state.parts();
-        let created = root.nodes.create(heap, &mut spot, &NodeInit { head, owner, path, data });
+        let created = root.nodes.create(heap, &mut location, &NodeInit { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
         self.state.create_run.add(created);
-        self.state.after_stat_change(spot.handle, hashed);
-        self.state.digest_data(spot, hashed);
+        self.state.after_stat_change(location.handle, hashed);
+        self.state.digest_data(location, hashed);
         if let Some(session) = session {
-            self.add_ephemeral(spot, path, owner, session);
+            self.add_ephemeral(location, path, owner, session);
         }
         self.state.view.quotas.node_created(path);
-        self.record_change(ChangeKind::Created, &Cow::Borrowed(path), spot);
-        self.state.recount(spot, path);
+        self.record_change(ChangeKind::Created, &Cow::Borrowed(path), location);
+        self.state.recount(location, path);
         self.state.count_in_quota(path, 1, data_bytes as i64);
-        self.locate_after_quota_update(spot, path)
+        self.locate_after_quota_update(location, path)
     }
 
     /// Returns the number of the node at `path`, assigning one if necessary. Clients cannot observe the assignment.
@@ -366,31 +366,31 @@ impl<'t> TxnApplier<'_, '_, 't> {
         if let Some(number) = self.state.create_run.number_of(path) {
             return Ok(number);
         }
-        let mut spot = self.find_with_hints(path)?;
+        let mut location = self.find_with_hints(path)?;
         let (heap, root) = self.state.parts();
-        Ok(root.nodes.number(heap, &mut spot))
+        Ok(root.nodes.number(heap, &mut location))
     }
 
     /// Returns the location for a new node. `creates` is the parent's number of child creations, including this one.
     fn vacant_location(&self, path: &str, parent: u32, creates: u32) -> ApplyResult<NodeLocation> {
         let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
-        let (spot, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("the parent has a number"));
+        let (location, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("the parent has a number"));
         match NodeOwner::of(parent.owner) {
-            _ if !spot.handle.is_none() => Err("node already exists"),
+            _ if !location.handle.is_none() => Err("node already exists"),
             NodeOwner::Session(_) => Err("parent is ephemeral"),
             _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
-            _ => Ok(spot),
+            _ => Ok(location),
         }
     }
 
     /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
-    fn locate_after_quota_update(&self, spot: NodeLocation, path: &str) -> ApplyResult<NodeLocation> {
-        if super::quota::is_stats(path) { self.find(path) } else { Ok(spot) }
+    fn locate_after_quota_update(&self, location: NodeLocation, path: &str) -> ApplyResult<NodeLocation> {
+        if super::quota::is_stats(path) { self.find(path) } else { Ok(location) }
     }
 
     /// Adds the node to its session's ephemeral nodes.
-    fn add_ephemeral(&mut self, spot: NodeLocation, path: &str, id: i64, session: SessionRecord) {
-        let number = self.state.node(spot.handle).node().number();
+    fn add_ephemeral(&mut self, location: NodeLocation, path: &str, id: i64, session: SessionRecord) {
+        let number = self.state.node(location.handle).node().number();
         let (heap, root) = self.state.parts();
         root.ephemeral_count += 1;
         root.sessions.own(heap, id, session, number, path);
@@ -398,35 +398,35 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
         let path = &*shown;
-        let (hashed, mut spot) = (HashedPath::of(path), self.find_with_hints(path)?);
-        self.state.before_stat_change(spot.handle, hashed);
-        self.state.undigest_data(spot, hashed);
-        let node = self.state.node(spot.handle).node();
+        let (hashed, mut location) = (HashedPath::of(path), self.find_with_hints(path)?);
+        self.state.before_stat_change(location.handle, hashed);
+        self.state.undigest_data(location, hashed);
+        let node = self.state.node(location.handle).node();
         let (old_bytes, new_bytes) = (u64::from(node.data_bytes()), data.map_or(0, <[u8]>::len) as u64);
         let fields = NodeHeader { mzxid: self.zxid, mtime_ms: self.time_ms, version, ..node.fields() };
         let (heap, root) = self.state.parts();
-        root.nodes.rewrite(heap, &mut spot, &fields, Some(data));
+        root.nodes.rewrite(heap, &mut location, &fields, Some(data));
         root.data_bytes = root.data_bytes - old_bytes + new_bytes;
-        self.state.digest_data(spot, hashed);
-        self.state.after_stat_change(spot.handle, hashed);
-        self.record_change(ChangeKind::DataChanged, &shown, spot);
+        self.state.digest_data(location, hashed);
+        self.state.after_stat_change(location.handle, hashed);
+        self.record_change(ChangeKind::DataChanged, &shown, location);
         self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);
-        self.locate_after_quota_update(spot, path)
+        self.locate_after_quota_update(location, path)
     }
 
     fn set_acl(&mut self, path: &'t str, acl: &ArchivedAclOption<'t>, aversion: i32) -> ApplyResult<NodeLocation> {
-        let (hashed, mut spot) = (HashedPath::of(path), self.find(path)?);
+        let (hashed, mut location) = (HashedPath::of(path), self.find(path)?);
         let acl = self.intern(acl);
-        self.state.before_stat_change(spot.handle, hashed);
+        self.state.before_stat_change(location.handle, hashed);
         let (heap, root) = self.state.parts();
-        let number = root.nodes.number(heap, &mut spot);
+        let number = root.nodes.number(heap, &mut location);
         root.nodes.change_extra(heap, number, |extra| extra.aversion = aversion);
-        let fields = self.state.node(spot.handle).node().fields();
+        let fields = self.state.node(location.handle).node().fields();
         let (heap, root) = self.state.parts();
-        root.nodes.rewrite(heap, &mut spot, &NodeHeader { acl: acl.0, ..fields }, None);
-        self.state.after_stat_change(spot.handle, hashed);
+        root.nodes.rewrite(heap, &mut location, &NodeHeader { acl: acl.0, ..fields }, None);
+        self.state.after_stat_change(location.handle, hashed);
         self.state.acls.drop_ref(AclId(fields.acl));
-        Ok(spot)
+        Ok(location)
     }
 
     fn session(&self, id: i64) -> ApplyResult<SessionRecord> {

@@ -110,8 +110,8 @@ mod tests {
         }
         let before = state.resident_bytes();
         for first in (0..COUNT).step_by(500) {
-            let doomed = (first..first + 500).filter(|i| i % 50 != 0);
-            apply(&mut state, &OwnedOp::Multi(doomed.map(|i| OwnedChange::Delete { path: path(i) }).collect()));
+            let removed = (first..first + 500).filter(|i| i % 50 != 0);
+            apply(&mut state, &OwnedOp::Multi(removed.map(|i| OwnedChange::Delete { path: path(i) }).collect()));
             state.publish();
         }
         (0..50).for_each(|_| drop(state.publish()));

@@ -20,9 +20,9 @@ impl TreeState {
     /// Flips the bit of an existing node that `pick` selects. The node must have a name and data. Published views are not affected.
     #[doc(hidden)]
     pub fn flip_bit(&mut self, path: &str, flip: BitFlip, pick: u32) {
-        let (mut spot, hashed) = (self.locate_existing(path).expect("the node exists"), HashedPath::of(path));
+        let (mut location, hashed) = (self.locate_existing(path).expect("the node exists"), HashedPath::of(path));
         let flip_in = |bytes: &mut [u8]| bytes[pick as usize / 8 % bytes.len()] ^= 1 << (pick % 8);
-        let node = self.node(spot.handle).node();
+        let node = self.node(location.handle).node();
         let (mut fields, mut data) = (node.fields(), node.data().expect("the node has data").to_vec());
         match flip {
             BitFlip::Data | BitFlip::Transaction => flip_in(&mut data),
@@ -30,17 +30,17 @@ impl TreeState {
             BitFlip::Name => {}
         }
         if flip == BitFlip::Transaction {
-            self.undigest_data(spot, hashed);
+            self.undigest_data(location, hashed);
         }
         let (heap, root) = self.parts();
-        root.nodes.rewrite(heap, &mut spot, &fields, Some(Some(&data)));
+        root.nodes.rewrite(heap, &mut location, &fields, Some(Some(&data)));
         if flip == BitFlip::Transaction {
-            self.digest_data(spot, hashed);
+            self.digest_data(location, hashed);
         }
         if flip == BitFlip::Name {
-            let name = self.node(spot.handle).node().name_bytes();
+            let name = self.node(location.handle).node().name_bytes();
             let (address, len) = (name.as_ptr().addr(), name.len());
-            let block = bytes_mut(self.heap.words_mut(spot.handle));
+            let block = bytes_mut(self.heap.words_mut(location.handle));
             let start = address - block.as_ptr().addr();
             flip_in(&mut block[start..start + len]);
         }

@@ -499,11 +499,11 @@ impl Heap {
 
     /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
     pub(super) fn publish(&mut self) -> HeapReader {
-        let given_up = self.versions.retired_count();
+        let retired = self.versions.retired_count();
         let reader = HeapReader { base: self.region.base, _version: self.versions.publish(self.building, self.region.clone()) };
         self.building += 1;
         let mem = HeapRef { base: self.region.base, life: PhantomData };
-        self.versions.reclaim(given_up + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
+        self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
         while let Some(handle) = self.unreachable.pop() {
             if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
                 self.mem().prefetch(self.unreachable[ahead], 1);
@@ -582,7 +582,7 @@ mod tests {
     fn loom_versions_keep_what_is_read() {
         loom::model(|| {
             let place = loom::sync::Arc::new(Place(UnsafeCell::new(())));
-            let (mut versions, mut doomed) = (VersionTracker::<(), u64>::new(), Vec::new());
+            let (mut versions, mut unreachable) = (VersionTracker::<(), u64>::new(), Vec::new());
             let readers = [1, 2].map(|number| {
                 let (held, place) = (versions.publish(number, ()), place.clone());
                 loom::thread::spawn(move || {
@@ -592,13 +592,13 @@ mod tests {
             });
             versions.retire(1);
             drop(versions.publish(3, ()));
-            versions.reclaim(9, |born| *born, &mut doomed);
-            if !doomed.is_empty() {
+            versions.reclaim(9, |created_in| *created_in, &mut unreachable);
+            if !unreachable.is_empty() {
                 place.0.with_mut(|_| ());
             }
             readers.into_iter().for_each(|reader| reader.join().expect("the reader does not panic"));
-            versions.reclaim(9, |born| *born, &mut doomed);
-            assert_eq!(doomed, [1]);
+            versions.reclaim(9, |created_in| *created_in, &mut unreachable);
+            assert_eq!(unreachable, [1]);
             place.0.with_mut(|_| ());
         });
     }

@@ -119,16 +119,16 @@ impl TreeState {
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
             let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
-            let birth = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
+            let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
             let (heap, root) = state.parts();
-            let mut spot = root.nodes.locate(heap.mem(), path);
-            let added = root.nodes.create(heap, &mut spot, &birth);
+            let mut location = root.nodes.locate(heap.mem(), path);
+            let added = root.nodes.create(heap, &mut location, &init);
             root.nodes.count_above(heap, parent, added);
             root.data_bytes += path.len() as u64;
             match path {
-                "/zookeeper" => parent = root.nodes.number(heap, &mut spot),
+                "/zookeeper" => parent = root.nodes.number(heap, &mut location),
                 "/zookeeper/config" => {
-                    let number = root.nodes.number(heap, &mut spot);
+                    let number = root.nodes.number(heap, &mut location);
                     root.nodes.change_extra(heap, number, |extra| extra.aversion = -1);
                 }
                 _ => {}

@@ -128,9 +128,9 @@ impl TreeModel {
     }
 
     /// Prepares and applies one change. Returns `None` if the request is invalid.
-    fn change(&mut self, wish: &ModelRequest) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
+    fn change(&mut self, intent: &ModelRequest) -> Option<(OwnedChange, OpResult, Vec<ChangeNotice>)> {
         let (zxid, now) = (self.zxid.next(), time_ms(self.zxid.next()));
-        match wish {
+        match intent {
             ModelRequest::Create { parent, name, data, acl, owner } => {
                 let parent_path = self.pick_path(*parent);
                 let long = if *name == 0 { "x".repeat(1500) } else { String::new() };
@@ -171,9 +171,9 @@ impl TreeModel {
                 if path == "/" || path.starts_with("/zookeeper") {
                     return None;
                 }
-                let doomed = self.subtree(&path);
-                doomed.iter().for_each(|path| self.delete(path));
-                let changes = doomed.into_iter().map(|path| (ChangeKind::Deleted, path)).collect();
+                let removed = self.subtree(&path);
+                removed.iter().for_each(|path| self.delete(path));
+                let changes = removed.into_iter().map(|path| (ChangeKind::Deleted, path)).collect();
                 Some((OwnedChange::DeleteTree { path }, OpResult::Deleted, changes))
             }
             ModelRequest::SetData { node, data } => {
@@ -208,10 +208,10 @@ impl TreeModel {
     }
 
     /// Prepares and applies a request. Returns the transaction and the results and notifications that applying it should produce.
-    pub(super) fn prepare(&mut self, wish: &ModelRequest) -> Option<(OwnedOp, Vec<OpResult>, Vec<ChangeNotice>)> {
-        let answer = match wish {
-            ModelRequest::Multi(wishes) => {
-                let done: Vec<_> = wishes.iter().filter_map(|w| self.change(w)).collect();
+    pub(super) fn prepare(&mut self, intent: &ModelRequest) -> Option<(OwnedOp, Vec<OpResult>, Vec<ChangeNotice>)> {
+        let answer = match intent {
+            ModelRequest::Multi(intents) => {
+                let done: Vec<_> = intents.iter().filter_map(|w| self.change(w)).collect();
                 let changes = done.iter().flat_map(|d| d.2.clone()).collect();
                 (OwnedOp::Multi(done.iter().map(|d| d.0.clone()).collect()), done.iter().map(|d| d.1).collect(), changes)
             }
@@ -408,11 +408,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn the_state_agrees_with_the_model(wishes in prop::collection::vec(model_request(), 1..150)) {
+    fn the_state_agrees_with_the_model(intents in prop::collection::vec(model_request(), 1..150)) {
         let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         model.assert_equals(&state);
-        for (i, wish) in wishes.iter().enumerate() {
-            if let Some((op, results, changes)) = model.prepare(wish) {
+        for (i, intent) in intents.iter().enumerate() {
+            if let Some((op, results, changes)) = model.prepare(intent) {
                 apply_and_compare(&mut state, model.zxid, &op, &results, &changes);
                 prop_assert_eq!(state.digest(), Some(state.compute_digest()));
                 if i % 10 == 0 {
@@ -429,11 +429,11 @@ proptest! {
 
     /// Holds views for widely varying times, one until the end, while memory is freed and reused.
     #[test]
-    fn old_views_stay_as_they_were(wishes in prop::collection::vec(model_request(), 1..400), every in 1..20usize) {
+    fn old_views_stay_as_they_were(intents in prop::collection::vec(model_request(), 1..400), every in 1..20usize) {
         let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
         let (first, mut held) = ((model.clone(), state.publish()), VecDeque::new());
-        for (i, wish) in wishes.iter().enumerate() {
-            apply_all(&mut model, &mut state, std::slice::from_ref(wish));
+        for (i, intent) in intents.iter().enumerate() {
+            apply_all(&mut model, &mut state, std::slice::from_ref(intent));
             if i % every == 0 {
                 held.push_back((model.clone(), state.publish()));
             }
@@ -448,16 +448,16 @@ proptest! {
     }
 }
 
-/// Writes a snapshot in chunks of `budget` * 256 bytes while applying `wishes`. Returns the chunks and the model at the snapshot's zxid.
+/// Writes a snapshot in chunks of `budget` * 256 bytes while applying `intents`. Returns the chunks and the model at the snapshot's zxid.
 fn snapshot_during_writes(
     model: &mut TreeModel,
     state: &mut TreeState,
-    wishes: &[ModelRequest],
+    intents: &[ModelRequest],
     budget: usize,
 ) -> (Vec<Vec<u8>>, TreeModel) {
     let (cut, mut chunks) = (model.clone(), Vec::new());
     let mut walk = snapshot::SnapshotEncoder::new(state.publish());
-    let mut wishes = wishes.iter();
+    let mut intents = intents.iter();
     loop {
         let mut chunk = Vec::new();
         let more = walk.write(budget * 256, &mut chunk);
@@ -465,8 +465,8 @@ fn snapshot_during_writes(
         if !more {
             return (chunks, cut);
         }
-        for wish in wishes.by_ref().take(3) {
-            if let Some((op, results, changes)) = model.prepare(wish) {
+        for intent in intents.by_ref().take(3) {
+            if let Some((op, results, changes)) = model.prepare(intent) {
                 apply_and_compare(state, model.zxid, &op, &results, &changes);
             }
         }
@@ -481,9 +481,9 @@ fn load(chunks: &[Vec<u8>], with_digest: bool) -> Result<TreeState, snapshot::Sn
     loader.finish()
 }
 
-fn apply_all(model: &mut TreeModel, state: &mut TreeState, wishes: &[ModelRequest]) {
-    for wish in wishes {
-        if let Some((op, results, changes)) = model.prepare(wish) {
+fn apply_all(model: &mut TreeModel, state: &mut TreeState, intents: &[ModelRequest]) {
+    for intent in intents {
+        if let Some((op, results, changes)) = model.prepare(intent) {
             apply_and_compare(state, model.zxid, &op, &results, &changes);
         }
     }
@@ -509,14 +509,14 @@ proptest! {
         prop_assert_eq!(loaded.compute_digest(), digest.unwrap());
         cut.assert_equals(&loaded);
         // The loaded state must continue exactly like one that was never reloaded, including its ACL ids.
-        let (mut twin, mut twin_model) = (TreeState::new(true), TreeModel::new());
-        apply_all(&mut twin_model, &mut twin, &before);
-        apply_all(&mut twin_model, &mut twin, &after);
+        let (mut replica, mut replica_model) = (TreeState::new(true), TreeModel::new());
+        apply_all(&mut replica_model, &mut replica, &before);
+        apply_all(&mut replica_model, &mut replica, &after);
         apply_all(&mut cut, &mut loaded, &after);
         cut.assert_equals(&loaded);
-        prop_assert_eq!(loaded.digest(), twin.digest());
+        prop_assert_eq!(loaded.digest(), replica.digest());
         for path in cut.nodes.keys() {
-            prop_assert_eq!(loaded.find(path).unwrap().acl_id(), twin.find(path).unwrap().acl_id());
+            prop_assert_eq!(loaded.find(path).unwrap().acl_id(), replica.find(path).unwrap().acl_id());
         }
     }
 

@@ -351,7 +351,7 @@ impl NodeStore {
 
     #[inline]
     pub(super) fn find(self, mem: HeapRef<'_>, path: &str) -> Option<NodeLocation> {
-        Some(self.locate(mem, path)).filter(|spot| !spot.handle.is_none())
+        Some(self.locate(mem, path)).filter(|location| !location.handle.is_none())
     }
 
     /// Like [`NodeStore::find`], but faster for a path whose parent is among the `hints`, to which it adds that parent.
@@ -494,8 +494,8 @@ impl NodeStore {
     }
 
     /// Adds a stored node to the index.
-    pub(super) fn index(&mut self, heap: &mut Heap, spot: NodeLocation) {
-        self.index.insert(heap, spot.key, spot.handle);
+    pub(super) fn index(&mut self, heap: &mut Heap, location: NodeLocation) {
+        self.index.insert(heap, location.key, location.handle);
         self.len += 1;
     }
 
@@ -508,8 +508,8 @@ impl NodeStore {
 
     /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number. Returns the node's totals,
     /// which the caller must pass to [`NodeStore::count_above`].
-    pub(super) fn create(&mut self, heap: &mut Heap, spot: &mut NodeLocation, birth: &NodeInit<'_>) -> SubtreeTotals {
-        let NodeInit { head, owner, path, data } = birth;
+    pub(super) fn create(&mut self, heap: &mut Heap, location: &mut NodeLocation, init: &NodeInit<'_>) -> SubtreeTotals {
+        let NodeInit { head, owner, path, data } = init;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
             number = self.add_extra(heap, HeapHandle::NONE, head);
@@ -518,8 +518,8 @@ impl NodeStore {
         if *owner != 0 {
             self.change_extra(heap, number, |extra| (extra.owner, extra.node) = (*owner, handle));
         }
-        spot.handle = handle;
-        self.index(heap, *spot);
+        location.handle = handle;
+        self.index(heap, *location);
         let mut children = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
         children.insert(heap, name.as_bytes(), 0);
         let new = SubtreeTotals::of_node(path, data.map_or(0, <[u8]>::len));
@@ -562,13 +562,13 @@ impl NodeStore {
     }
 
     /// Returns the node's number, assigning one if necessary.
-    pub(super) fn number(&mut self, heap: &mut Heap, spot: &mut NodeLocation) -> u32 {
-        let fields = NodeBlock::at(heap.mem(), spot.handle).fields();
+    pub(super) fn number(&mut self, heap: &mut Heap, location: &mut NodeLocation) -> u32 {
+        let fields = NodeBlock::at(heap.mem(), location.handle).fields();
         if fields.number != NONE {
             return fields.number;
         }
-        let number = self.add_extra(heap, spot.handle, &fields);
-        self.rewrite(heap, spot, &NodeHeader { number, ..fields }, None);
+        let number = self.add_extra(heap, location.handle, &fields);
+        self.rewrite(heap, location, &NodeHeader { number, ..fields }, None);
         number
     }
 
@@ -578,8 +578,8 @@ impl NodeStore {
     }
 
     /// Replaces the node's block. If `data` is `None`, the existing data is kept.
-    pub(super) fn rewrite(&mut self, heap: &mut Heap, spot: &mut NodeLocation, fields: &NodeHeader, data: Option<Option<&[u8]>>) {
-        let (old, now) = (spot.handle, NodeBlock::at(heap.mem(), spot.handle));
+    pub(super) fn rewrite(&mut self, heap: &mut Heap, location: &mut NodeLocation, fields: &NodeHeader, data: Option<Option<&[u8]>>) {
+        let (old, now) = (location.handle, NodeBlock::at(heap.mem(), location.handle));
         let (room, name_end) = (now.words.len(), now.name_range().end);
         let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
         let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
@@ -591,7 +591,7 @@ impl NodeStore {
         let from = NodeBlock { words: from };
         let kept_bytes = if data.is_some() { name_end } else { name_end + data_bytes };
         fields.write(to, data.unwrap_or_else(|| from.data()))[..kept_bytes].copy_from_slice(&from.rest()[..kept_bytes]);
-        self.index.replace(heap, spot.key, old, handle);
+        self.index.replace(heap, location.key, old, handle);
         if fields.number != NONE {
             self.change_extra(heap, fields.number, |extra| extra.node = handle);
         }
@@ -600,7 +600,7 @@ impl NodeStore {
             self.update_ancestors(heap, fields.parent, recount, |_| ());
         }
         heap.retire(old);
-        spot.handle = handle;
+        location.handle = handle;
     }
 
     /// Compacts the part of the tree that starts at `at`. Returns the numbers of its nodes and the start of the next part, or `None` after
@@ -658,14 +658,14 @@ impl NodeStore {
     }
 
     /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
-    pub(super) fn remove(&mut self, heap: &mut Heap, spot: NodeLocation) {
-        let number = NodeBlock::at(heap.mem(), spot.handle).number();
+    pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation) {
+        let number = NodeBlock::at(heap.mem(), location.handle).number();
         if let Some(NodeExtra { mut children, .. }) = self.extra(heap.mem(), number) {
             children.clear(heap);
             self.extras.remove(heap, number);
         }
-        self.index.remove(heap, spot.key, spot.handle);
-        heap.retire(spot.handle);
+        self.index.remove(heap, location.key, location.handle);
+        heap.retire(location.handle);
         self.len -= 1;
     }
 

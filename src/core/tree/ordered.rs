@@ -487,18 +487,18 @@ fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, new
     handle
 }
 
-/// Removes `key` from the subtree at `handle`, and the short keys that follow it in its leaf while `goes_too` accepts them. Returns the
+/// Removes `key` from the subtree at `handle`, and the short keys that follow it in its leaf while `removes_next` accepts them. Returns the
 /// subtree's new root, or the null handle if it is empty.
-fn remove<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, key: &[u8], goes_too: &mut dyn FnMut(&[u8]) -> bool) -> HeapHandle {
+fn remove<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, key: &[u8], removes_next: &mut dyn FnMut(&[u8]) -> bool) -> HeapHandle {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
     assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "cannot remove a missing key");
     let BTreeEntry { value: old, mut next, object, .. } = block.entry(at);
-    while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && goes_too(block.entry(next).key) {
+    while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && removes_next(block.entry(next).key) {
         next = block.entry(next).next;
     }
     if block.level > 0 {
-        let child = remove::<VALUED>(heap, HeapHandle::of(old), key, goes_too);
+        let child = remove::<VALUED>(heap, HeapHandle::of(old), key, removes_next);
         if !child.is_none() {
             let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
             if child.bits() != old {

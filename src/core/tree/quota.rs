@@ -227,27 +227,27 @@ impl TreeState {
     /// Writes the accumulated changes to the stats node, which moves its block.
     pub(super) fn count_now(&mut self, uncounted: &mut PendingQuotaUsage) {
         let PendingQuotaUsage { stats, nodes, bytes } = std::mem::take(uncounted);
-        let Some(spot) = stats.and_then(|stats| self.locate_existing(&stats)) else { return };
-        let Some(mut sums) = self.node(spot.handle).data().and_then(QuotaValues::parse) else { return };
+        let Some(location) = stats.and_then(|stats| self.locate_existing(&stats)) else { return };
+        let Some(mut sums) = self.node(location.handle).data().and_then(QuotaValues::parse) else { return };
         // Clients can write any number to a stats node, so the sums may wrap.
         sums.count = sums.count.wrapping_add(nodes);
         sums.bytes = sums.bytes.wrapping_add(bytes);
-        self.set_stats(spot, &sums);
+        self.set_stats(location, &sums);
     }
 
     /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
-    pub(super) fn recount(&mut self, spot: NodeLocation, stats: &str) {
+    pub(super) fn recount(&mut self, location: NodeLocation, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
         self.settle();
         let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
-        self.set_stats(spot, &QuotaValues { count, bytes, ..QuotaValues::NONE });
+        self.set_stats(location, &QuotaValues { count, bytes, ..QuotaValues::NONE });
     }
 
-    fn set_stats(&mut self, mut spot: NodeLocation, sums: &QuotaValues) {
-        let (text, node) = (sums.to_string(), self.node(spot.handle).node());
+    fn set_stats(&mut self, mut location: NodeLocation, sums: &QuotaValues) {
+        let (text, node) = (sums.to_string(), self.node(location.handle).node());
         let (fields, old_bytes) = (node.fields(), u64::from(node.data_bytes()));
         let (heap, root) = self.parts();
-        root.nodes.rewrite(heap, &mut spot, &fields, Some(Some(text.as_bytes())));
+        root.nodes.rewrite(heap, &mut location, &fields, Some(Some(text.as_bytes())));
         root.data_bytes = root.data_bytes - old_bytes + text.len() as u64;
     }
 }

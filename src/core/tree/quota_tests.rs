@@ -53,10 +53,10 @@ impl QuotaModel {
     }
 
     /// Applies a change to both the model and `state`. Invalid changes are ignored.
-    fn apply_change(&mut self, wish: &QuotaTestChange, state: &mut TreeState) {
+    fn apply_change(&mut self, intent: &QuotaTestChange, state: &mut TreeState) {
         let parent = |path: &str| path::parent(path).unwrap().to_string();
         let data = [b'x'; 100];
-        let change = match wish {
+        let change = match intent {
             QuotaTestChange::Create(path, len) if !self.nodes.contains_key(path) && self.nodes.contains_key(&parent(path)) => {
                 let creates = self.creates.entry(parent(path)).or_default();
                 *creates += 1;
@@ -151,8 +151,8 @@ proptest! {
         budget in 1..6usize,
     ) {
         let (mut naive, mut state) = (QuotaModel::new(), TreeState::new(true));
-        for wish in &before {
-            naive.apply_change(wish, &mut state);
+        for intent in &before {
+            naive.apply_change(intent, &mut state);
             naive.assert_equals(&state);
         }
         let (mut cut, digest, mut loader) = (naive.clone(), state.digest(), SnapshotLoader::new(true));
@@ -162,13 +162,13 @@ proptest! {
             let mut chunk = Vec::new();
             more = walk.write(budget * 256, &mut chunk);
             loader.push(&chunk);
-            rest.by_ref().take(3).for_each(|wish| naive.apply_change(wish, &mut state));
+            rest.by_ref().take(3).for_each(|intent| naive.apply_change(intent, &mut state));
         }
         let mut loaded = loader.finish().unwrap();
         prop_assert_eq!(loaded.digest(), digest);
         cut.assert_equals(&loaded);
-        rest.for_each(|wish| naive.apply_change(wish, &mut state));
-        meanwhile.iter().for_each(|wish| cut.apply_change(wish, &mut loaded));
+        rest.for_each(|intent| naive.apply_change(intent, &mut state));
+        meanwhile.iter().for_each(|intent| cut.apply_change(intent, &mut loaded));
         cut.assert_equals(&loaded);
         naive.assert_equals(&state);
         prop_assert_eq!(loaded.digest(), state.digest());

@@ -48,11 +48,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 
     /// Removes a node without children.
     pub(super) fn node(mut self, path: &'t str) -> ApplyResult<()> {
-        let (spot, parent) = self.find(path)?;
-        if self.step.state.node(spot.handle).num_children() > 0 {
+        let (location, parent) = self.find(path)?;
+        if self.step.state.node(location.handle).num_children() > 0 {
             return Err("node has children");
         }
-        let gone = self.remove_node(Cow::Borrowed(path), spot);
+        let gone = self.remove_node(Cow::Borrowed(path), location);
         self.unlink_siblings(parent, 1, gone);
         self.finish();
         Ok(())
@@ -60,21 +60,21 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 
     /// Removes a subtree, children before parents. Avoids recursion because only the path length limits the depth.
     pub(super) fn subtree(mut self, top: &str) -> ApplyResult<()> {
-        let (spot, parent) = self.find(top)?;
-        self.step.out.changes.reserve(1 + self.step.state.node(spot.handle).descendants() as usize);
+        let (location, parent) = self.find(top)?;
+        self.step.out.changes.reserve(1 + self.step.state.node(location.handle).descendants() as usize);
         self.pending.push(PendingDelete { path: top.into(), parent, progress: DeleteProgress::Prefetched });
         let mut gone = SubtreeTotals::default();
-        while let Some((doomed, spot)) = self.next() {
-            let node = self.step.state.node(spot.handle);
-            if doomed.progress == DeleteProgress::ChildrenQueued || node.num_children() == 0 {
-                gone = gone.plus(self.remove_node(Cow::Owned(doomed.path), spot));
+        while let Some((target, location)) = self.next() {
+            let node = self.step.state.node(location.handle);
+            if target.progress == DeleteProgress::ChildrenQueued || node.num_children() == 0 {
+                gone = gone.plus(self.remove_node(Cow::Owned(target.path), location));
                 continue;
             }
             let (from, parent) = (self.pending.len(), node.node().number());
-            let child = |name| PendingDelete { path: [&doomed.path, "/", name].concat(), parent, progress: DeleteProgress::Named };
+            let child = |name| PendingDelete { path: [&target.path, "/", name].concat(), parent, progress: DeleteProgress::Named };
             self.pending.reserve(1 + node.num_children() as usize);
             self.pending.extend(node.children().map(child));
-            self.pending.push(PendingDelete { progress: DeleteProgress::ChildrenQueued, ..doomed });
+            self.pending.push(PendingDelete { progress: DeleteProgress::ChildrenQueued, ..target });
             self.pending[from..].reverse();
         }
         self.unlink_siblings(parent, 1, gone);
@@ -93,8 +93,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         // The paths mostly arrive in long sorted runs, which the stable sort exploits.
         self.pending.sort_by(|one, other| other.path.cmp(&one.path));
         let (mut siblings, mut gone) = (0, SubtreeTotals::default());
-        while let Some((PendingDelete { path, parent, .. }, spot)) = self.next() {
-            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(Cow::Owned(path), spot)));
+        while let Some((PendingDelete { path, parent, .. }, location)) = self.next() {
+            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(Cow::Owned(path), location)));
             if self.pending.last().is_none_or(|next| next.parent != parent) {
                 self.unlink_siblings(parent, std::mem::take(&mut siblings), std::mem::take(&mut gone));
             }
@@ -107,37 +107,37 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         if path::is_special(path) {
             return Err("system node cannot be deleted");
         }
-        let spot = self.step.find(path)?;
-        Ok((spot, self.step.state.node(spot.handle).node().parent()))
+        let location = self.step.find(path)?;
+        Ok((location, self.step.state.node(location.handle).node().parent()))
     }
 
     fn next(&mut self) -> Option<(PendingDelete, NodeLocation)> {
         if self.pending.last()?.progress == DeleteProgress::Named {
             self.prefetch();
         }
-        let (doomed, state) = (self.pending.pop()?, &mut *self.step.state);
-        if quota::is_stats(&doomed.path) {
+        let (target, state) = (self.pending.pop()?, &mut *self.step.state);
+        if quota::is_stats(&target.path) {
             state.count_now(&mut self.uncounted);
         }
         let nodes = state.view.root.nodes;
-        let spot = nodes.child(state.heap.mem(), doomed.parent, path::name(&doomed.path), nodes.key(&doomed.path));
-        Some((doomed, spot))
+        let location = nodes.child(state.heap.mem(), target.parent, path::name(&target.path), nodes.key(&target.path));
+        Some((target, location))
     }
 
     fn prefetch(&mut self) {
         let (nodes, mem) = (self.step.state.view.root.nodes, self.step.state.heap.mem());
         let mut keys = SmallVec::<[u64; TOGETHER]>::new();
-        for doomed in self.pending.iter_mut().rev().take(TOGETHER).take_while(|doomed| doomed.progress == DeleteProgress::Named) {
-            doomed.progress = DeleteProgress::Prefetched;
-            keys.push(nodes.key(&doomed.path));
+        for target in self.pending.iter_mut().rev().take(TOGETHER).take_while(|target| target.progress == DeleteProgress::Named) {
+            target.progress = DeleteProgress::Prefetched;
+            keys.push(nodes.key(&target.path));
         }
         nodes.prefetch_with_ancestors(mem, &keys);
     }
 
     /// Removes a node that has no children left, without unlinking it from its parent.
-    fn remove_node(&mut self, path: Cow<'t, str>, spot: NodeLocation) -> SubtreeTotals {
+    fn remove_node(&mut self, path: Cow<'t, str>, location: NodeLocation) -> SubtreeTotals {
         let state = &mut *self.step.state;
-        let (hashed, node) = (HashedPath::of(&path), state.node(spot.handle));
+        let (hashed, node) = (HashedPath::of(&path), state.node(location.handle));
         let (acl, parent_acl) = (node.acl_id(), state.numbered(node.node().parent()).acl_id());
         let (number, gone) = (node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
         if let NodeOwner::Session(session) = NodeOwner::of(node.owner()) {
@@ -146,11 +146,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
                 self.owned.push(OwnedEphemeral { session, number, weight: gone.weight });
             }
         }
-        state.before_stat_change(spot.handle, hashed);
-        state.undigest_data(spot, hashed);
+        state.before_stat_change(location.handle, hashed);
+        state.undigest_data(location, hashed);
         state.hints.remove(number);
         let (heap, root) = state.parts();
-        root.nodes.remove(heap, spot);
+        root.nodes.remove(heap, location);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
         state.acls.drop_ref(acl);
         state.view.quotas.node_deleted(&path);

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Maximum number of held versions skipped in the search for released ones. Few versions are held for long.
-const HELD_LOOKED_AT: usize = 8;
+const HELD_SKIPPED_MAX: usize = 8;
 /// Maximum number of versions reclaimed per publish. A slow reader can leave many behind.
-const GONE_PER_VERSION: usize = 4;
+const RECLAIMED_PER_VERSION: usize = 4;
 
 /// A reader's reference to a version, which keeps `V` alive.
 pub(super) type VersionRef<V> = Arc<V>;
@@ -85,11 +85,11 @@ impl<V, T> VersionTracker<V, T> {
         self.published.back().map_or(0, |last| last.retired.len())
     }
 
-    /// Reclaims versions that are no longer held. Objects that only such a version reached go to `doomed`; the others pass to the preceding
-    /// version. `born` returns the first version that reached an object. Processes at most `most` objects per call.
-    pub(super) fn reclaim(&mut self, mut most: usize, born: impl Fn(&T) -> u64, doomed: &mut Vec<T>) {
-        let (mut at, mut gone_count) = (0, 0);
-        while most > 0 && at + 1 < self.published.len() && at < HELD_LOOKED_AT && gone_count < GONE_PER_VERSION {
+    /// Reclaims versions that are no longer held. Objects that only such a version reached go to `unreachable`; the others pass to the preceding
+    /// version. `created_in` returns the first version that reached an object. Processes at most `most` objects per call.
+    pub(super) fn reclaim(&mut self, mut most: usize, created_in: impl Fn(&T) -> u64, unreachable: &mut Vec<T>) {
+        let (mut at, mut reclaimed) = (0, 0);
+        while most > 0 && at + 1 < self.published.len() && at < HELD_SKIPPED_MAX && reclaimed < RECLAIMED_PER_VERSION {
             // A successful `get_mut` synchronizes with the last reader's drop, and so with all its reads.
             if Arc::get_mut(&mut self.published[at].version).is_none() {
                 at += 1;
@@ -100,14 +100,16 @@ impl<V, T> VersionTracker<V, T> {
             let part = gone.retired.take(most);
             most -= part.len();
             match before {
-                None => doomed.extend(part),
+                None => unreachable.extend(part),
                 Some(before) => {
-                    part.for_each(|what| if born(&what) <= before.number { before.retired.push(what) } else { doomed.push(what) });
+                    part.for_each(
+                        |what| if created_in(&what) <= before.number { before.retired.push(what) } else { unreachable.push(what) },
+                    );
                 }
             }
             if gone.retired.len() == 0 {
                 self.published.remove(at);
-                gone_count += 1;
+                reclaimed += 1;
             }
         }
     }
@@ -119,7 +121,7 @@ mod tests {
 
     #[test]
     fn objects_are_freed_with_the_last_version_that_reaches_them() {
-        let (mut versions, mut doomed) = (VersionTracker::<(), (u64, char)>::new(), Vec::new());
+        let (mut versions, mut unreachable) = (VersionTracker::<(), (u64, char)>::new(), Vec::new());
         let first = versions.publish(1, ());
         versions.retire((1, 'a'));
         let second = versions.publish(2, ());
@@ -127,24 +129,24 @@ mod tests {
         versions.retire((2, 'c'));
         let _third = versions.publish(3, ());
         drop(second);
-        versions.reclaim(9, |what| what.0, &mut doomed);
-        assert_eq!(doomed, [(2, 'c')], "the first version still reaches b");
+        versions.reclaim(9, |what| what.0, &mut unreachable);
+        assert_eq!(unreachable, [(2, 'c')], "the first version still reaches b");
         drop(first);
-        versions.reclaim(9, |what| what.0, &mut doomed);
-        assert_eq!(doomed, [(2, 'c'), (1, 'a'), (1, 'b')]);
+        versions.reclaim(9, |what| what.0, &mut unreachable);
+        assert_eq!(unreachable, [(2, 'c'), (1, 'a'), (1, 'b')]);
     }
 
     #[test]
     fn garbage_of_a_version_is_freed_incrementally() {
-        let (mut versions, mut doomed) = (VersionTracker::<(), u64>::new(), Vec::new());
+        let (mut versions, mut unreachable) = (VersionTracker::<(), u64>::new(), Vec::new());
         versions.publish(1, ());
         (0..9000).for_each(|what| versions.retire(what));
         versions.publish(2, ());
         for count in [5000, 9000] {
-            versions.reclaim(5000, |_| 1, &mut doomed);
-            assert_eq!(doomed.len(), count);
+            versions.reclaim(5000, |_| 1, &mut unreachable);
+            assert_eq!(unreachable.len(), count);
         }
-        doomed.sort_unstable();
-        assert!(doomed.into_iter().eq(0..9000) && versions.published.len() == 1);
+        unreachable.sort_unstable();
+        assert!(unreachable.into_iter().eq(0..9000) && versions.published.len() == 1);
     }
 }

@@ -55,13 +55,13 @@ impl TreeView {
 
     /// Returns the node at `path`. Any string is accepted; an invalid path matches no node.
     pub fn find(&self, path: &str) -> Option<NodeRef<'_>> {
-        self.root.nodes.find(self.reader.mem(), path).map(|spot| self.node(spot.handle))
+        self.root.nodes.find(self.reader.mem(), path).map(|location| self.node(location.handle))
     }
 
     /// Like [`TreeView::find`]. All `hints` must come from this view.
     #[inline]
     pub(crate) fn find_with_hints(&self, path: &str, hints: &mut ParentHints) -> Option<NodeRef<'_>> {
-        self.root.nodes.find_with_hints(self.reader.mem(), path, hints).map(|spot| self.node(spot.handle))
+        self.root.nodes.find_with_hints(self.reader.mem(), path, hints).map(|location| self.node(location.handle))
     }
 
     /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
@@ -329,7 +329,7 @@ impl<'a> NodeRef<'a> {
     /// The children, ordered by their names.
     pub fn child_nodes(&self) -> impl Iterator<Item = NodeRef<'a>> + use<'a> {
         let (view, path) = (self.view, if self.num_children() > 0 { self.path() } else { String::new() });
-        view.root.nodes.child_locations(view.reader.mem(), self.node.number(), path).map(|(_, spot)| view.node(spot.handle))
+        view.root.nodes.child_locations(view.reader.mem(), self.node.number(), path).map(|(_, location)| view.node(location.handle))
     }
 
     /// The last component of the path, empty for the root.

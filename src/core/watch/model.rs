@@ -42,20 +42,20 @@ impl ModelWatchTable {
     }
 
     fn trigger(&mut self, path: &str) -> BTreeSet<u64> {
-        let mut told = BTreeSet::new();
+        let mut notified = BTreeSet::new();
         for (conn, modes) in self.0.get_mut(path).into_iter().flatten() {
-            told.insert(*conn);
+            notified.insert(*conn);
             modes.remove(&ModelWatchMode::Standard);
         }
         let mut above = path;
         while let Some(parent) = path::parent(above) {
             above = parent;
-            told.extend(
+            notified.extend(
                 self.0.get(above).into_iter().flatten().filter(|(_, modes)| modes.contains(&ModelWatchMode::Recursive)).map(|(c, _)| *c),
             );
         }
         self.remove_empty();
-        told
+        notified
     }
 
     fn size(&self) -> usize {
@@ -115,10 +115,10 @@ impl WatchModel {
     fn fire(&mut self, path: &str, change: usize) -> Vec<Fired> {
         let parent = path::parent(path).unwrap_or("/");
         let kind = CHANGES[change];
-        let told = self.data.trigger(path);
-        let mut fired: Vec<Fired> = told.iter().map(|c| (*c, kind)).collect();
+        let notified = self.data.trigger(path);
+        let mut fired: Vec<Fired> = notified.iter().map(|c| (*c, kind)).collect();
         if kind == event::NODE_DELETED {
-            fired.extend(self.child.trigger(path).difference(&told).map(|c| (*c, kind)));
+            fired.extend(self.child.trigger(path).difference(&notified).map(|c| (*c, kind)));
             fired.sort_unstable();
         }
         if kind != event::NODE_DATA_CHANGED {
@@ -325,8 +325,8 @@ fn a_deletion_fires_once_and_removes_both_watches() {
     }
     watches.add("/a", ConnId(1), WatchKind::Child);
     watches.add("/a", ConnId(2), WatchKind::PersistentRecursive);
-    let told = [(1, event::NODE_DELETED), (2, event::NODE_DELETED), (1, event::NODE_CHILDREN_CHANGED)];
-    assert_eq!(fire(&mut watches, "/a/b", 1), told);
+    let notified = [(1, event::NODE_DELETED), (2, event::NODE_DELETED), (1, event::NODE_CHILDREN_CHANGED)];
+    assert_eq!(fire(&mut watches, "/a/b", 1), notified);
     assert_eq!(fire(&mut watches, "/a/b", 1), [(2, event::NODE_DELETED)]);
     watches.drop_conn(ConnId(2), usize::MAX);
     assert!(watches.is_empty() && watches.recursive.is_empty() && watches.paths.len() == 0);

@@ -230,17 +230,17 @@ impl Zab {
         self.outbox.peers().filter(before_us).count() as u64 * self.config.heartbeat_ms / CAMPAIGN_SLOTS_PER_HEARTBEAT
     }
 
-    /// Handles our leader stepping down in favour of `heir`, or else of any server.
-    pub(super) fn on_step_down(&mut self, heir: Option<u16>) {
+    /// Handles our leader stepping down in favour of `successor`, or else of any server.
+    pub(super) fn on_step_down(&mut self, successor: Option<u16>) {
         self.ended = self.ended.max(self.epoch());
         let ZabRole::Follower(follower) = &self.role else { return };
         self.become_looking(true, Cause::LeaderSteppedDown(follower.leader));
         let (now_ms, me) = (self.now_ms, self.me());
-        if let Some(heir) = heir
+        if let Some(successor) = successor
             && !self.full
             && let ZabRole::Looking(looking) = &mut self.role
         {
-            looking.fire_ms = if heir == me { now_ms } else { now_ms + self.timeouts.pre_vote_lease_ms(heir, now_ms) };
+            looking.fire_ms = if successor == me { now_ms } else { now_ms + self.timeouts.pre_vote_lease_ms(successor, now_ms) };
         }
     }
 
@@ -358,11 +358,11 @@ impl Zab {
             ZabRole::Candidate(_) => return false,
             _ => {}
         }
-        let asker = (last.zxid, peer);
-        if self.lease.as_ref().is_some_and(|lease| now_ms < lease.until_ms && asker < lease.to) {
+        let requester = (last.zxid, peer);
+        if self.lease.as_ref().is_some_and(|lease| now_ms < lease.until_ms && requester < lease.to) {
             return false;
         }
-        self.lease = Some(PreVoteLease { to: asker, until_ms });
+        self.lease = Some(PreVoteLease { to: requester, until_ms });
         if let ZabRole::Looking(looking) = &mut self.role {
             looking.fire_ms = looking.fire_ms.max(until_ms);
         }

@@ -39,7 +39,7 @@ pub(super) struct FollowerState {
     pub attempt: u64,
     pub stage: FollowerStage,
     /// The leader's commit zxid, which may be ahead of our log.
-    pub told: Zxid,
+    pub leader_commit: Zxid,
     pub round: u64,
     /// Time of the last sign of life from the source.
     pub heard_ms: u64,
@@ -98,7 +98,7 @@ impl Zab {
             source,
             attempt,
             stage: FollowerStage::Promising,
-            told: Zxid::ZERO,
+            leader_commit: Zxid::ZERO,
             round: 0,
             heard_ms,
             poll: None,
@@ -318,7 +318,7 @@ impl Zab {
         let now_ms = self.now_ms;
         let Some(follower) = self.following(peer, epoch) else { return };
         follower.heard_ms = now_ms;
-        follower.told = follower.told.max(committed);
+        follower.leader_commit = follower.leader_commit.max(committed);
         // A batch that was overtaken by a heartbeat carries an older round.
         if follower.round < round || follower.round != round && batch.is_none() {
             follower.round = round;
@@ -364,8 +364,8 @@ impl Zab {
         if follower.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
-        let told = if mutant!(AppliesUncommitted) { appended } else { follower.told };
-        self.log.commit(told);
+        let leader_commit = if mutant!(AppliesUncommitted) { appended } else { follower.leader_commit };
+        self.log.commit(leader_commit);
         self.voters.settle(self.log.committed());
         let (epoch, leader) = (follower.epoch, follower.leader);
         let begins_serving = !follower.serving && self.log.committed().epoch() == epoch;

@@ -414,7 +414,7 @@ impl Zab {
             PeerMessage::Feeds { epoch, on } => self.on_relay_offer(peer, epoch, on),
             PeerMessage::FedBy { epoch, source, member, incarnation } => self.on_observer_relayed(peer, epoch, source, member, incarnation),
             PeerMessage::Seen { disks } => self.on_watermarks(peer, &disks),
-            PeerMessage::StepDown { heir } if self.follows(peer) => self.on_step_down(decode_optional_id(heir)),
+            PeerMessage::StepDown { successor } if self.follows(peer) => self.on_step_down(decode_optional_id(successor)),
             PeerMessage::StepDown { .. } => {}
             PeerMessage::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
             PeerMessage::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
@@ -590,10 +590,10 @@ impl Zab {
     /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order instead of
     /// after a random delay. A server with a full disk waits an extra election timeout, so that the others go first.
     fn become_looking(&mut self, at_once: bool, cause: Cause) {
-        let (timeout_ms, heir) = (self.timeouts.response_ms(self.now_ms), self.best_successor());
+        let (timeout_ms, successor) = (self.timeouts.response_ms(self.now_ms), self.best_successor());
         let yields_ms = if self.full { timeout_ms } else { 0 };
         let turn_ms = match at_once {
-            true if let Some(heir) = heir => self.timeouts.pre_vote_lease_ms(heir, self.now_ms),
+            true if let Some(successor) = successor => self.timeouts.pre_vote_lease_ms(successor, self.now_ms),
             true => self.campaign_delay_ms(),
             false => self.random_below(timeout_ms),
         };
@@ -608,7 +608,7 @@ impl Zab {
         match old {
             // Include followers that have not seen the last renewal yet.
             ZabRole::Leader(_) | ZabRole::Candidate(CandidateState { renews: Some(_), .. }) => {
-                self.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(heir) }, |_| true);
+                self.outbox.broadcast(&PeerMessage::StepDown { successor: encode_optional_id(successor) }, |_| true);
                 self.outbox.push(ZabEffect::Change(RoleChange::Lost));
             }
             ZabRole::Follower(_) => {

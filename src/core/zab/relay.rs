@@ -219,7 +219,7 @@ impl Zab {
         let is_understood = self.version() >= version::RELAYS;
         let ZabRole::Follower(follower) = &mut self.role else { return };
         let relay = &mut follower.relay;
-        relay.behind_since_ms = if follower.told > committed { relay.behind_since_ms.or(Some(now_ms)) } else { None };
+        relay.behind_since_ms = if follower.leader_commit > committed { relay.behind_since_ms.or(Some(now_ms)) } else { None };
         let lags = relay.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + timeout_ms);
         let has_leader = follower.serving && follower.poll.is_none();
         let could = is_understood && has_leader && !matches!(follower.stage, FollowerStage::Snapshot(_)) && !lags;

@@ -345,8 +345,8 @@ fn a_leader_answers_while_it_renews_its_epoch() {
     zab.renew_soon();
     zab.renew(now_ms);
     assert_eq!(zab.role_status(), RoleStatus::Looking);
-    let asker = Origin { server: leader % 3 + 1, ..Origin::default() };
-    assert!(zab.answer(&asker, Zxid::begin(epoch), ForwardResponseCode::Synced).is_some());
+    let requester = Origin { server: leader % 3 + 1, ..Origin::default() };
+    assert!(zab.answer(&requester, Zxid::begin(epoch), ForwardResponseCode::Synced).is_some());
     net.wait(500);
     assert_eq!(net.leader(), Some((leader, epoch + 1)));
 }
@@ -379,11 +379,11 @@ fn a_majority_bootstraps_an_ensemble_declared_new() {
         let fresh = ZabStartState::fresh(7);
         ZabStartState { promise: EpochPromise { member: false, ..fresh.promise }, founds, ..fresh }
     };
-    for said_to in 0..=3 {
-        let mut net = ZabTestNet::new(3, 0, |id| new(id <= said_to));
+    for sent_to in 0..=3 {
+        let mut net = ZabTestNet::new(3, 0, |id| new(id <= sent_to));
         net.cut = BTreeSet::from([3]);
         net.wait(2000);
-        assert_eq!(net.leader().is_some(), said_to >= 2, "{said_to} of three servers were told to bootstrap");
+        assert_eq!(net.leader().is_some(), sent_to >= 2, "{sent_to} of three servers were told to bootstrap");
         net.cut.clear();
         net.wait(2000);
         assert!(net.leader().is_some() && net.servers.values().all(|server| server.published.last() >= Some(&Zxid::begin(1))));
@@ -415,10 +415,10 @@ fn a_transfer_is_abandoned_if_the_successor_does_not_catch_up() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, epoch) = net.leader().unwrap();
-    let heir = if old == 1 { 2 } else { 1 };
-    net.stuck.insert(heir);
+    let successor = if old == 1 { 2 } else { 1 };
+    net.stuck.insert(successor);
     net.propose(old, Zxid::new(epoch, 1));
-    assert_eq!(net.zab(old).hand_over(heir), TransferOutcome::Begun);
+    assert_eq!(net.zab(old).hand_over(successor), TransferOutcome::Begun);
     net.wait(200);
     assert!(net.zab(old).is_yielding());
     net.wait(200);

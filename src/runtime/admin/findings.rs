@@ -439,7 +439,7 @@ mod tests {
         status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 9, is_stale: false });
         (status(&mut servers[1]).open_files, status(&mut servers[1]).open_files_max) = (1000, 1024);
         let found = findings(&servers, &listed);
-        let said: String = found.iter().map(|f| format!("{}\n", f.what)).collect();
+        let printed: String = found.iter().map(|f| format!("{}\n", f.what)).collect();
         for part in [
             "The disk of server 1 (zk1:2181) is nearly full: 1024 MiB free (1%).",
             "Server 1 (zk1:2181) is following but cannot vote",
@@ -449,7 +449,7 @@ mod tests {
             "Server 2 (zk2:2181) has 1000 of 1024 files open",
             "The certificate of server 1 (zk1:2181) expires in 9 days.",
         ] {
-            assert!(said.contains(part), "{part} in\n{said}");
+            assert!(printed.contains(part), "{part} in\n{printed}");
         }
         assert_eq!((found.len(), found[0].severity), (7, Severity::Broken));
         status(&mut servers[0]).certificate = Some(CertificateStatus { days_left: 1, is_stale: false });

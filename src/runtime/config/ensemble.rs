@@ -99,14 +99,14 @@ pub(super) struct ListedMember {
     pub group: Option<u64>,
 }
 
-/// Returns the index of this server in `listed`. `said_at` is the source of `own_id`, for the error message.
-pub(super) fn find_own(listed: &[ListedMember], own_id: u16, said_at: &str) -> Result<usize, ConfigError> {
+/// Returns the index of this server in `listed`. `defined_at` is the source of `own_id`, for the error message.
+pub(super) fn find_own(listed: &[ListedMember], own_id: u16, defined_at: &str) -> Result<usize, ConfigError> {
     listed.iter().position(|l| l.server.id == own_id).ok_or_else(|| {
         let ids: Vec<String> = listed.iter().map(|l| l.server.id.to_string()).collect();
         let place = listed[0].place.clone();
         ConfigError::Refused {
             place,
-            what: format!("{said_at} sets the server ID to {own_id}, but the listed servers are {}", ids.join(", ")),
+            what: format!("{defined_at} sets the server ID to {own_id}, but the listed servers are {}", ids.join(", ")),
         }
     })
 }

@@ -42,13 +42,13 @@ impl ElectionResponder {
             return;
         }
         let responder = self.clone();
-        let talk = move || {
+        let exchange = move || {
             if let Err(error) = responder.serve(stream) {
                 tracing::debug!(%error, "election connection of a ZooKeeper learner ended");
             }
             responder.connections.fetch_sub(1, Ordering::Relaxed);
         };
-        if thread::Builder::new().name("election".into()).spawn(talk).is_err() {
+        if thread::Builder::new().name("election".into()).spawn(exchange).is_err() {
             self.connections.fetch_sub(1, Ordering::Relaxed);
         }
     }

@@ -38,9 +38,9 @@ pub struct ZkLearnerMailbox {
 }
 
 impl ZkLearnerMailbox {
-    fn post(&self, news: ZkLearnerEvent) {
+    fn post(&self, incoming: ZkLearnerEvent) {
         // The send fails only when the process is exiting.
-        let _ = self.to.send(news);
+        let _ = self.to.send(incoming);
         self.server.cores[self.core].waker.ring();
     }
 }

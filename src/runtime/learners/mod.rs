@@ -123,10 +123,10 @@ struct ZkLearnerDriver {
 }
 
 /// Starts the thread.
-pub fn spawn(seed: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
+pub fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
-        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, progress, milestones } = seed;
+        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, progress, milestones } = args;
         // The core that failed to load the tree reports the error.
         let Ok(view) = first_view.recv() else { return };
         progress.has_loaded(ends.server.now().ms);
@@ -157,7 +157,7 @@ impl ZkLearnerDriver {
             greeting_ms: config.ticks_ms(config.replication.init_limit_ticks),
             silence_ms: config.ticks_ms(config.replication.sync_limit_ticks),
         };
-        let (listeners, (to, news)) = (Arc::new(listeners), mpsc::sync_channel(EVENTS_MAX));
+        let (listeners, (to, incoming)) = (Arc::new(listeners), mpsc::sync_channel(EVENTS_MAX));
         listeners.quorum.listen(BACKLOG)?;
         listeners.election.listen(BACKLOG)?;
         let mailbox = ZkLearnerMailbox { server: ends.server.clone(), core: ends.core, to };
@@ -171,7 +171,7 @@ impl ZkLearnerDriver {
             machine,
             senders: BTreeMap::new(),
             mailbox,
-            events: news,
+            events: incoming,
             tick_ms,
             next_tick_ms: 0,
             draining: false,
@@ -219,9 +219,9 @@ impl ZkLearnerDriver {
 
     fn drain_events(&mut self) {
         while self.machine.submits().is_empty()
-            && let Ok(news) = self.events.try_recv()
+            && let Ok(incoming) = self.events.try_recv()
         {
-            match news {
+            match incoming {
                 ZkLearnerEvent::Accepted { stream, from } => {
                     let link = self.machine.accept(from.to_string());
                     match ZkLearnerSender::start(stream, link, self.mailbox.clone()) {
@@ -267,8 +267,8 @@ impl ZkLearnerDriver {
 
     fn drain_mailbox(&mut self) {
         let server = self.ends.server.clone();
-        for mail in server.cores[self.ends.core].take_messages() {
-            match mail {
+        for message in server.cores[self.ends.core].take_messages() {
+            match message {
                 CoreMessage::Exit => self.exiting = true,
                 CoreMessage::Order(CoreControl::Leave) => {
                     self.listeners.shut();

@@ -1,7 +1,7 @@
 //! Dials one peer, again after each lost link, and rotates through its addresses on failure. Retries indefinitely with a backoff of up to
 //! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
 
-use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::handshake::{DeadlineSocket, LinkFailure, nonce, shake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource, PeerAddress};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};

@@ -4,7 +4,7 @@
 //! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::LinkFailureThrottle`] rate limits all failure messages.
 
 use super::dial::DiallerEvent;
-use super::shake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::handshake::{DeadlineSocket, LinkFailure, nonce, shake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource};
 use crate::os::listener::TcpListenSocket;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};

@@ -4,7 +4,7 @@
 //! batches and responses.
 
 mod cores;
-mod standing;
+mod role;
 
 use crate::background::BackgroundThreads;
 use crate::commit_ring::CommitProducer;
@@ -27,7 +27,7 @@ use falconer_core::timing::Log;
 use falconer_wire::batch::Batch;
 use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
-use standing::RoleTracker;
+use role::RoleTracker;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::fd::{AsRawFd, RawFd};
@@ -298,8 +298,8 @@ impl PipelineDriver {
     }
 
     /// Handles a control message.
-    pub fn on_message(&mut self, ring: &mut IoRing, mail: PipelineMessage, now: ClockReading) {
-        match mail {
+    pub fn on_message(&mut self, ring: &mut IoRing, message: PipelineMessage, now: ClockReading) {
+        match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.done(done, now),
             PipelineMessage::TreeBudget(bytes) => self.pipeline.cap_tree_bytes(bytes as usize, now),

@@ -299,9 +299,9 @@ impl Epoll {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let mut news = std::mem::take(&mut self.ready_events);
-        news.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
-        self.ready_events = news;
+        let mut has_events = std::mem::take(&mut self.ready_events);
+        has_events.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
+        self.ready_events = has_events;
         Ok(())
     }
 

@@ -32,7 +32,7 @@ impl ClientChecker {
     }
 
     /// Checks a handshake that creates or resumes a session without a transaction.
-    pub(super) fn welcomed_locally(&mut self, link: CheckedConnId, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
+    pub(super) fn on_local_session(&mut self, link: CheckedConnId, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let (hello, home, session) = (conn.hello, conn.home, response.session);
         match self.locals.get(&session) {
@@ -68,9 +68,9 @@ impl ClientChecker {
     pub(super) fn closed_locally(&mut self, link: CheckedConnId, sequence: u32, header: &ReplyHeader, record: &[u8]) -> bool {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(local) = self.locals.get_mut(&conn.session) else { return false };
-        let (session, fate) = (conn.session, &conn.forget_until(sequence).fate);
-        if *fate != SubmitOutcome::Sent || header.err != Code::OK || !record.is_empty() {
-            violated("G7", format_args!("closeSession of 0x{session:x} got response {header:?} in state {fate:?}"));
+        let (session, outcome) = (conn.session, &conn.forget_until(sequence).outcome);
+        if *outcome != SubmitOutcome::Sent || header.err != Code::OK || !record.is_empty() {
+            violated("G7", format_args!("closeSession of 0x{session:x} got response {header:?} in state {outcome:?}"));
         }
         local.closed = true;
         conn.end = Some((Zxid::from(header.zxid), ConnEndReason::ClosedHere));
@@ -92,7 +92,7 @@ impl ClientChecker {
     pub(super) fn upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], link: CheckedConnId, zxid: Zxid) {
         let before_ms = self.locals.get(&session).map(|local| local.timeout_ms);
         let clock = self.on_session_upgraded(session, timeout_ms, password, zxid);
-        let needs_it = |submit: &super::CheckedSubmit| matches!(&submit.wanted, CheckedRequest::Do(ask) if ask.makes_ephemeral() && submit.fate == SubmitOutcome::Sent);
+        let needs_it = |submit: &super::CheckedSubmit| matches!(&submit.wanted, CheckedRequest::Do(ask) if ask.makes_ephemeral() && submit.outcome == SubmitOutcome::Sent);
         if before_ms != Some(timeout_ms) || clock.owner != link || !self.conns[&link].submits.iter().any(needs_it) {
             violated("G7", format_args!("{zxid} upgrades session 0x{session:x} without cause or with a different timeout"));
         }

@@ -145,7 +145,7 @@ enum SubmitOutcome {
 struct CheckedSubmit {
     wanted: CheckedRequest,
     ids: Ids,
-    fate: SubmitOutcome,
+    outcome: SubmitOutcome,
 }
 
 /// A request that awaits its response.
@@ -178,7 +178,7 @@ struct CheckedConn {
     hello: SimHandshake,
     session: i64,
     /// The reply to the handshake was received.
-    welcomed: bool,
+    has_session: bool,
     /// Lower bound on the zxid of later frames.
     zxid: Zxid,
     attached: bool,
@@ -331,7 +331,7 @@ impl ClientChecker {
             home: (0, 0),
             hello,
             session: hello.session,
-            welcomed: false,
+            has_session: false,
             zxid: hello.last_zxid_seen,
             attached: false,
             end: None,
@@ -349,7 +349,11 @@ impl ClientChecker {
             delivered_bytes: 0,
             hello_ms: None,
         };
-        conn.submits.push_back(CheckedSubmit { wanted: CheckedRequest::Connect(hello), ids: conn.ids.clone(), fate: SubmitOutcome::Sent });
+        conn.submits.push_back(CheckedSubmit {
+            wanted: CheckedRequest::Connect(hello),
+            ids: conn.ids.clone(),
+            outcome: SubmitOutcome::Sent,
+        });
         conn.grew(bytes);
         self.conns.insert(link, conn);
         link
@@ -378,7 +382,11 @@ impl ClientChecker {
         conn.reads += u32::from(!ordered);
         let sequence = ordered.then(|| conn.first_sequence + conn.submits.len() as u32);
         if ordered {
-            conn.submits.push_back(CheckedSubmit { wanted: CheckedRequest::Do(ask.clone()), ids: ids.clone(), fate: SubmitOutcome::Sent });
+            conn.submits.push_back(CheckedSubmit {
+                wanted: CheckedRequest::Do(ask.clone()),
+                ids: ids.clone(),
+                outcome: SubmitOutcome::Sent,
+            });
         }
         conn.waiting.push_back(AwaitedResponse { xid, ask, ids, sequence, after, token });
     }
@@ -408,7 +416,7 @@ impl ClientChecker {
         conn.left_behind = true;
         let first = conn.first_sequence;
         let submits = conn.waiting.iter().filter_map(|waiting| conn.submits.get(waiting.sequence?.checked_sub(first)? as usize));
-        self.judged.unanswered += submits.filter(|submit| matches!(submit.fate, SubmitOutcome::Committed { .. })).count() as u64;
+        self.judged.unanswered += submits.filter(|submit| matches!(submit.outcome, SubmitOutcome::Committed { .. })).count() as u64;
     }
 
     /// Reports that the client lost the connection. Requests in flight have an unknown outcome.
@@ -437,7 +445,7 @@ impl ClientChecker {
 
     /// Checks a connection whose server has applied everything up to `applied` and whose output has all been received.
     pub fn caught_up(&mut self, link: CheckedConnId, applied: Zxid) {
-        let Some(conn) = self.conns.get_mut(&link).filter(|c| c.live && c.welcomed && c.end.is_none()) else { return };
+        let Some(conn) = self.conns.get_mut(&link).filter(|c| c.live && c.has_session && c.end.is_none()) else { return };
         conn.watching.advance(&self.model, applied);
         conn.watching.none_due("W3", applied);
     }
@@ -453,13 +461,13 @@ impl ClientChecker {
         // Requests of a broken connection can still commit, unless its session ended long ago.
         let long_ago = std::mem::replace(&mut self.forgot_at, self.model.zxid());
         self.conns.retain(|_, conn| {
-            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.fate == SubmitOutcome::Sent);
+            let may_commit = conn.end.is_none_or(|(at, _)| at >= long_ago) && conn.submits.iter().any(|s| s.outcome == SubmitOutcome::Sent);
             conn.live || may_commit
         });
         self.keys.retain(|_, link| self.conns.contains_key(link));
     }
 
-    fn asker<'a>(session: i64, ids: &'a Ids) -> ModelRequestContext<'a> {
+    fn requester<'a>(session: i64, ids: &'a Ids) -> ModelRequestContext<'a> {
         ModelRequestContext { session, ids }
     }
 }

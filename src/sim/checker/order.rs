@@ -129,7 +129,7 @@ impl ClientChecker {
         let (err, record) = outcome.reply();
         let conn = self.conns.get_mut(&link).expect("it asked");
         let at = (sequence - conn.first_sequence) as usize;
-        conn.submits[at].fate = SubmitOutcome::Committed { zxid, err, record };
+        conn.submits[at].outcome = SubmitOutcome::Committed { zxid, err, record };
         self.judged.unanswered += u64::from(conn.left_behind);
     }
 
@@ -142,8 +142,8 @@ impl ClientChecker {
         let conn = self.conns.get_mut(&link).expect("every key maps to a connection");
         let done = conn.next_commit.saturating_sub(conn.first_sequence) as usize;
         let becomes_one = |submit: &super::CheckedSubmit| match &submit.wanted {
-            CheckedRequest::Do(ask) => ask.is_write() && submit.fate == SubmitOutcome::Sent,
-            CheckedRequest::Connect(_) => submit.fate == SubmitOutcome::Sent,
+            CheckedRequest::Do(ask) => ask.is_write() && submit.outcome == SubmitOutcome::Sent,
+            CheckedRequest::Connect(_) => submit.outcome == SubmitOutcome::Sent,
         };
         let next = conn.submits.iter().skip(done).position(becomes_one).map(|at| conn.first_sequence + (done + at) as u32);
         let fits = |next: &u32| number >= conn.next_number && (*next..=*next + conn.reads).contains(&number);
@@ -162,7 +162,7 @@ impl ClientChecker {
         let Some(submit) = at.and_then(|at| conn.submits.get(at)) else {
             violated("E8", format_args!("{zxid} answers request {sequence} of {link:?}, which was never sent or is done"))
         };
-        match &submit.fate {
+        match &submit.outcome {
             SubmitOutcome::Sent => {}
             SubmitOutcome::Committed { zxid: before, .. } => {
                 violated("E8", format_args!("{zxid} repeats the request committed at {before}: {:?}", submit.wanted))
@@ -174,7 +174,7 @@ impl ClientChecker {
         }
         let skipped = (conn.next_commit.max(conn.first_sequence)..sequence).map(|s| &conn.submits[(s - conn.first_sequence) as usize]);
         let writes = |submit: &&super::CheckedSubmit| match &submit.wanted {
-            CheckedRequest::Do(ask) => ask.is_write() && submit.fate == SubmitOutcome::Sent && !(refusals && ask.may_grow()),
+            CheckedRequest::Do(ask) => ask.is_write() && submit.outcome == SubmitOutcome::Sent && !(refusals && ask.may_grow()),
             CheckedRequest::Connect(_) => !refusals,
         };
         if let Some(skipped) = skipped.into_iter().find(writes) {
@@ -246,15 +246,15 @@ impl ClientChecker {
             true => {
                 self.sequential(ask, &txn.op);
                 match (ask, &txn.op) {
-                    (SimRequest::Reconfig(wish), ArchivedOp::Error { code }) => {
-                        self.model.reconfigured(ClientChecker::asker(session, ids), wish, Some(code.to_native()))
+                    (SimRequest::Reconfig(intent), ArchivedOp::Error { code }) => {
+                        self.model.reconfigured(ClientChecker::requester(session, ids), intent, Some(code.to_native()))
                     }
-                    (SimRequest::Reconfig(wish), _) => self.model.reconfigured(ClientChecker::asker(session, ids), wish, None),
+                    (SimRequest::Reconfig(intent), _) => self.model.reconfigured(ClientChecker::requester(session, ids), intent, None),
                     // Not every server supports the operation yet.
                     (SimRequest::Replace, ArchivedOp::Error { code }) if code.to_native() == Code::UNIMPLEMENTED => {
                         ModelOutcome::Error(Code::UNIMPLEMENTED)
                     }
-                    _ => self.model.execute(ClientChecker::asker(session, ids), ask),
+                    _ => self.model.execute(ClientChecker::requester(session, ids), ask),
                 }
             }
             false => ModelOutcome::Error(Code::SESSION_EXPIRED),
@@ -278,8 +278,8 @@ impl ClientChecker {
     fn sequential(&mut self, ask: &SimRequest, op: &ArchivedOp<'_>) {
         match (ask, op) {
             (ask, ArchivedOp::Change(change)) => self.sequential_one(ask, change),
-            (SimRequest::Multi(asks), ArchivedOp::Multi(changes)) => {
-                asks.iter().zip(changes.iter()).for_each(|(ask, change)| self.sequential_one(ask, change));
+            (SimRequest::Multi(requests), ArchivedOp::Multi(changes)) => {
+                requests.iter().zip(changes.iter()).for_each(|(ask, change)| self.sequential_one(ask, change));
             }
             _ => {}
         }

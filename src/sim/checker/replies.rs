@@ -65,7 +65,7 @@ impl ClientChecker {
             violated("G5", format_args!("session 0x{:x} was resumed as 0x{session:x}", hello.session));
         }
         let password = if !conn.attached && self.settings.local_sessions {
-            self.welcomed_locally(link, &response, now_ms)
+            self.on_local_session(link, &response, now_ms)
         } else {
             if !conn.attached || conn.session != session {
                 violated("B6", format_args!("session 0x{session:x} was granted before it was committed"));
@@ -76,7 +76,7 @@ impl ClientChecker {
             violated("G5", format_args!("session 0x{session:x} has another password or timeout: {response:?}"));
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
-        conn.welcomed = true;
+        conn.has_session = true;
         conn.watching.advance(&self.model, conn.zxid);
         CheckedHandshake::Open { session, timeout_ms: response.timeout_ms, password }
     }
@@ -206,7 +206,7 @@ impl ClientChecker {
             }
             return;
         }
-        match &submit.fate {
+        match &submit.outcome {
             SubmitOutcome::Committed { zxid: at, err, record: expected } => {
                 if *at != zxid {
                     violated("E1", format_args!("{:?} was committed at {at}, answered at {zxid}", waiting.ask));
@@ -220,11 +220,11 @@ impl ClientChecker {
             }
             // A full disk rejects only writes that grow the tree.
             SubmitOutcome::Sent if refusals && waiting.ask.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
-                submit.fate = SubmitOutcome::Refused;
+                submit.outcome = SubmitOutcome::Refused;
                 self.judged.refused += 1;
                 return;
             }
-            fate => violated("E8", format_args!("{:?} was answered {header:?}, it is {fate:?}", waiting.ask)),
+            outcome => violated("E8", format_args!("{:?} was answered {header:?}, it is {outcome:?}", waiting.ask)),
         }
         self.judged.writes += 1;
         self.acknowledged = self.acknowledged.max(zxid);
@@ -242,9 +242,9 @@ impl ClientChecker {
         let expected = match &*waiting.ask {
             SimRequest::Ping => Ok(ok),
             SimRequest::SetWatches(lists) => {
-                let told = conn.watching.set(&self.model, lists, &waiting.ids);
+                let notified = conn.watching.set(&self.model, lists, &waiting.ids);
                 conn.watching.none_due("W1", zxid);
-                debug_assert!(told as u64 <= self.judged.catch_ups);
+                debug_assert!(notified as u64 <= self.judged.catch_ups);
                 Ok(ok)
             }
             SimRequest::AddWatch { path, mode } => match mode {
@@ -263,7 +263,7 @@ impl ClientChecker {
             SimRequest::RemoveWatches { path, kind } => conn.watching.remove(path, *kind).then_some(ok).ok_or(Code::NO_WATCHER),
             read => {
                 self.judged.reads += 1;
-                self.model.read(zxid, ClientChecker::asker(conn.session, &waiting.ids), read)
+                self.model.read(zxid, ClientChecker::requester(conn.session, &waiting.ids), read)
             }
         };
         let got = if header.err == Code::OK { Ok(record) } else { Err(header.err) };

@@ -223,11 +223,11 @@ fn results_of_writes() {
     case.send(0, create("/a"));
     violates("E1", &mut case, |c| c.commit(0, 1, created("/a", 0, 2)));
     let mut case = CheckerFixture::open();
-    let asks = || vec![create("/a"), set("/b")];
-    case.send(0, SimRequest::Multi(asks()));
+    let requests = || vec![create("/a"), set("/b")];
+    case.send(0, SimRequest::Multi(requests()));
     violates("E7", &mut case, |c| c.commit(0, 1, Op::Multi(vec![made("/a", 0, 1)])));
     let mut case = CheckerFixture::open();
-    let xid = case.send(0, SimRequest::Multi(asks()));
+    let xid = case.send(0, SimRequest::Multi(requests()));
     let zxid = case.commit(0, 1, Op::MultiError { codes: vec![Code::OK, Code::NO_NODE] });
     violates("E1", &mut case, |c| c.reply(0, xid, zxid, Code::NO_NODE, b""));
     let mut case = CheckerFixture::open();

@@ -94,9 +94,9 @@ impl ExpectedWatches {
             WatchTriggerKind::Changed => (event::NODE_DATA_CHANGED, false),
         };
         let above = self.recursive > 0 && self.recursive_above(path);
-        let told = self.consume(path, DATA | PERSISTENT | RECURSIVE, DATA) || above;
-        let told_of_children = kind == event::NODE_DELETED && self.consume(path, CHILD | PERSISTENT, CHILD);
-        if told || told_of_children {
+        let notified = self.consume(path, DATA | PERSISTENT | RECURSIVE, DATA) || above;
+        let notified_of_children = kind == event::NODE_DELETED && self.consume(path, CHILD | PERSISTENT, CHILD);
+        if notified || notified_of_children {
             self.owe(notice.zxid, kind, path, &notice.acl);
         }
         if child
@@ -216,27 +216,27 @@ impl ExpectedWatches {
     /// identities at the time of the request.
     pub fn set(&mut self, model: &Model, lists: &WatchLists, ids: &Ids) -> usize {
         let zxid = self.upto;
-        let mut told = Vec::new();
+        let mut notified = Vec::new();
         let mut arm = Vec::new();
         let since = lists.relative_zxid;
         let at = |path: &str| model.changed_at(if path.is_empty() { "/" } else { path }, zxid);
         for path in &lists.data {
             match at(path) {
-                None => told.push((event::NODE_DELETED, path.clone())),
-                Some((mzxid, _)) if mzxid > since => told.push((event::NODE_DATA_CHANGED, path.clone())),
+                None => notified.push((event::NODE_DELETED, path.clone())),
+                Some((mzxid, _)) if mzxid > since => notified.push((event::NODE_DATA_CHANGED, path.clone())),
                 Some(_) => arm.push((path, CheckedWatchMode::Data)),
             }
         }
         for path in &lists.exist {
             match at(path) {
-                Some(_) => told.push((event::NODE_CREATED, path.clone())),
+                Some(_) => notified.push((event::NODE_CREATED, path.clone())),
                 None => arm.push((path, CheckedWatchMode::Data)),
             }
         }
         for path in &lists.child {
             match at(path) {
-                None => told.push((event::NODE_DELETED, path.clone())),
-                Some((_, pzxid)) if pzxid > since => told.push((event::NODE_CHILDREN_CHANGED, path.clone())),
+                None => notified.push((event::NODE_DELETED, path.clone())),
+                Some((_, pzxid)) if pzxid > since => notified.push((event::NODE_CHILDREN_CHANGED, path.clone())),
                 Some(_) => arm.push((path, CheckedWatchMode::Child)),
             }
         }
@@ -244,14 +244,14 @@ impl ExpectedWatches {
         arm.extend(lists.recursive.iter().map(|path| (path, CheckedWatchMode::Recursive)));
         let came = std::mem::take(&mut self.caught_up);
         // A client gets no events for nodes that it may not read.
-        told.retain(|(_, path)| {
+        notified.retain(|(_, path)| {
             let acl = model.acl_at(if path.is_empty() { "/" } else { path }, zxid);
             acl.is_none_or(|acl| permits(acl, ids, READ))
         });
-        if came != told {
-            violated("W3", format_args!("{lists:?} at {zxid} must trigger {told:?}, but triggered {came:?}"));
+        if came != notified {
+            violated("W3", format_args!("{lists:?} at {zxid} must trigger {notified:?}, but triggered {came:?}"));
         }
         arm.into_iter().for_each(|(path, mode)| self.register(model, path, mode));
-        told.len()
+        notified.len()
     }
 }

@@ -16,6 +16,6 @@ impl InvariantChecker {
         (self.ensemble, self.voters, self.leaving) = (Ensemble::alone(survivor), [survivor].into(), None);
         self.lists.clear();
         self.proposed.clear();
-        self.outsiders.clear();
+        self.non_members.clear();
     }
 }

@@ -62,8 +62,8 @@ pub fn stored(requested: &[Acl], ids: &[AuthId]) -> Result<Vec<Acl>, Code> {
                 !parts.is_empty() && parts.matches(':').count() == 1
             }
             "auth" => {
-                let mine = ids.iter().filter(|id| id.scheme == "digest");
-                list.extend(mine.map(|id| Acl { perms: entry.perms, scheme: id.scheme.clone(), id: id.id.clone() }));
+                let own = ids.iter().filter(|id| id.scheme == "digest");
+                list.extend(own.map(|id| Acl { perms: entry.perms, scheme: id.scheme.clone(), id: id.id.clone() }));
                 if !ids.iter().any(|id| id.scheme == "digest") {
                     return Err(Code::INVALID_ACL);
                 }

@@ -507,8 +507,10 @@ mod tests {
         let mut model = Model::new();
         assert!(model.create_session(7, 1000, [0; 16]));
         model.begin(Zxid(1), 1);
-        let asks = vec![create_as("/a", CreateMode::Ephemeral), create("/b"), create("/b/c"), create("/a/x"), create("/d")];
-        let ModelOutcome::MultiError(codes) = model.execute(ME, &SimRequest::Multi(asks)) else { panic!("an ephemeral has no children") };
+        let requests = vec![create_as("/a", CreateMode::Ephemeral), create("/b"), create("/b/c"), create("/a/x"), create("/d")];
+        let ModelOutcome::MultiError(codes) = model.execute(ME, &SimRequest::Multi(requests)) else {
+            panic!("an ephemeral has no children")
+        };
         assert_eq!(codes, [Code::OK, Code::OK, Code::OK, Code::NO_CHILDREN_FOR_EPHEMERALS, Code::RUNTIME_INCONSISTENCY]);
         assert_eq!((model.nodes.len(), model.notices.len(), children(&model, 1, "/")), (4, 0, 1));
         assert!(model.sessions[&7].ephemerals.is_empty() && model.sessions[&7].log.is_empty());

@@ -12,35 +12,35 @@ use std::rc::Rc;
 
 impl Model {
     /// Returns the response body of a read served at `zxid`.
-    pub fn read(&self, zxid: Zxid, asker: ModelRequestContext<'_>, ask: &SimRequest) -> Result<Vec<u8>, Code> {
+    pub fn read(&self, zxid: Zxid, requester: ModelRequestContext<'_>, ask: &SimRequest) -> Result<Vec<u8>, Code> {
         let mut out = Vec::new();
-        self.answer(zxid, asker, ask, &mut out)?;
+        self.answer(zxid, requester, ask, &mut out)?;
         Ok(out)
     }
 
-    fn answer(&self, zxid: Zxid, asker: ModelRequestContext<'_>, ask: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn answer(&self, zxid: Zxid, requester: ModelRequestContext<'_>, ask: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
         match ask {
             SimRequest::Exists { path, .. } if path.contains('\0') => return Err(Code::BAD_ARGUMENTS),
-            SimRequest::Exists { path, .. } => self.readable(zxid, asker, path)?.stat.encode(out),
+            SimRequest::Exists { path, .. } => self.readable(zxid, requester, path)?.stat.encode(out),
             SimRequest::GetData { path, .. } => {
-                let node = self.readable(zxid, asker, path)?;
+                let node = self.readable(zxid, requester, path)?;
                 write_buffer(out, node.data.as_deref());
                 node.stat.encode(out);
             }
             SimRequest::GetChildren { path, .. } => {
-                self.readable(zxid, asker, path)?;
+                self.readable(zxid, requester, path)?;
                 self.write_children(zxid, path, out);
             }
             SimRequest::GetChildren2 { path, .. } => {
-                let node = self.readable(zxid, asker, path)?;
+                let node = self.readable(zxid, requester, path)?;
                 self.write_children(zxid, path, out);
                 node.stat.encode(out);
             }
-            SimRequest::GetAcl { path } => return self.acl(zxid, asker, path, out),
-            SimRequest::MultiRead(asks) => {
-                for ask in asks {
+            SimRequest::GetAcl { path } => return self.acl(zxid, requester, path, out),
+            SimRequest::MultiRead(requests) => {
+                for ask in requests {
                     let mut record = Vec::new();
-                    match self.answer(zxid, asker, ask, &mut record) {
+                    match self.answer(zxid, requester, ask, &mut record) {
                         Ok(()) => write_multi_header(out, ask.opcode(), false, 0),
                         Err(refused) => {
                             write_multi_header(out, -1, false, refused.0);
@@ -51,15 +51,15 @@ impl Model {
                 }
                 write_multi_header(out, -1, true, -1);
             }
-            SimRequest::GetEphemerals { prefix } => self.ephemerals(zxid, asker.session, prefix, out),
+            SimRequest::GetEphemerals { prefix } => self.ephemerals(zxid, requester.session, prefix, out),
             SimRequest::GetAllChildrenNumber { path } => {
-                self.readable(zxid, asker, path)?;
+                self.readable(zxid, requester, path)?;
                 // The root counts as a descendant of the empty path.
                 write_i32(out, self.below(zxid, rooted(path)) as i32 + i32::from(path.is_empty()));
             }
             SimRequest::WhoAmI => {
-                write_i32(out, asker.ids.len() as i32);
-                for id in asker.ids {
+                write_i32(out, requester.ids.len() as i32);
+                for id in requester.ids {
                     write_string(out, &id.scheme);
                     write_string(out, if id.scheme == "digest" { id.id.split(':').next().unwrap_or("") } else { &id.id });
                 }
@@ -69,9 +69,9 @@ impl Model {
         Ok(())
     }
 
-    fn readable(&self, zxid: Zxid, asker: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
+    fn readable(&self, zxid: Zxid, requester: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
-        if permits(&node.acl, asker.ids, access::READ) { Ok(node) } else { Err(Code::NO_AUTH) }
+        if permits(&node.acl, requester.ids, access::READ) { Ok(node) } else { Err(Code::NO_AUTH) }
     }
 
     fn write_children(&self, zxid: Zxid, path: &str, out: &mut Vec<u8>) {
@@ -86,12 +86,12 @@ impl Model {
         }
     }
 
-    fn acl(&self, zxid: Zxid, asker: ModelRequestContext<'_>, path: &str, out: &mut Vec<u8>) -> Result<(), Code> {
+    fn acl(&self, zxid: Zxid, requester: ModelRequestContext<'_>, path: &str, out: &mut Vec<u8>) -> Result<(), Code> {
         let node = self.at(rooted(path), zxid).ok_or(Code::NO_NODE)?;
-        if !permits(&node.acl, asker.ids, access::READ | access::ADMIN) {
+        if !permits(&node.acl, requester.ids, access::READ | access::ADMIN) {
             return Err(Code::NO_AUTH);
         }
-        let administers = permits(&node.acl, asker.ids, access::ADMIN);
+        let administers = permits(&node.acl, requester.ids, access::ADMIN);
         write_i32(out, node.acl.len() as i32);
         for entry in node.acl.iter() {
             write_i32(out, entry.perms);

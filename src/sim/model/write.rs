@@ -160,18 +160,18 @@ fn parent_or_bad(path: &str) -> Result<&str, Code> {
 
 impl Model {
     /// Executes a write of an open session.
-    pub fn execute(&mut self, asker: ModelRequestContext<'_>, ask: &SimRequest) -> ModelOutcome {
+    pub fn execute(&mut self, requester: ModelRequestContext<'_>, ask: &SimRequest) -> ModelOutcome {
         match ask {
-            SimRequest::Multi(asks) => self.multi(asker, asks),
-            ask => self.one(asker, ask, false).map_or_else(ModelOutcome::Error, ModelOutcome::One),
+            SimRequest::Multi(requests) => self.multi(requester, requests),
+            ask => self.one(requester, ask, false).map_or_else(ModelOutcome::Error, ModelOutcome::One),
         }
     }
 
     /// Returns the expected response to a reconfig. If the membership has changed, it must be the requested one: its record directly
     /// precedes the response. Only the servers know whether the new voters have caught up, so their error is passed as `refused`.
-    pub fn reconfigured(&self, asker: ModelRequestContext<'_>, wish: &ReconfigSpec, refused: Option<Code>) -> ModelOutcome {
+    pub fn reconfigured(&self, requester: ModelRequestContext<'_>, intent: &ReconfigSpec, refused: Option<Code>) -> ModelOutcome {
         let before = if refused.is_some() { &self.lists[1] } else { &self.lists[0] };
-        match self.listed_after(asker, wish, before, refused) {
+        match self.listed_after(requester, intent, before, refused) {
             Ok(listed) if refused.is_none() && listed == self.lists[1].servers => {
                 let config = self.now(CONFIG).expect("a system node always exists");
                 ModelOutcome::One(ModelChange::Members { data: config.data.clone(), stat: config.stat })
@@ -184,8 +184,8 @@ impl Model {
 
     fn listed_after(
         &self,
-        asker: ModelRequestContext<'_>,
-        wish: &ReconfigSpec,
+        requester: ModelRequestContext<'_>,
+        intent: &ReconfigSpec,
         before: &ModelMembership,
         refused: Option<Code>,
     ) -> Result<BTreeMap<u16, bool>, Code> {
@@ -193,19 +193,19 @@ impl Model {
             return Err(Code::RECONFIG_DISABLED);
         }
         let config = self.now(CONFIG).expect("a system node always exists");
-        if wish.version != -1 && wish.version != before.version {
+        if intent.version != -1 && intent.version != before.version {
             return Err(Code::BAD_VERSION);
         }
-        let mut listed = if wish.all { BTreeMap::new() } else { before.servers.clone() };
-        listed.retain(|server, _| !wish.leaving.contains(server));
-        listed.extend(wish.joining.iter().copied());
+        let mut listed = if intent.all { BTreeMap::new() } else { before.servers.clone() };
+        listed.retain(|server, _| !intent.leaving.contains(server));
+        listed.extend(intent.joining.iter().copied());
         if listed.values().all(|observer| *observer) || listed.contains_key(&ReconfigSpec::MALFORMED) {
             return Err(Code::BAD_ARGUMENTS);
         }
         if refused == Some(Code::NEW_CONFIG_NO_QUORUM) {
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        if permits(&config.acl, asker.ids, access::WRITE) { Ok(listed) } else { Err(Code::NO_AUTH) }
+        if permits(&config.acl, requester.ids, access::WRITE) { Ok(listed) } else { Err(Code::NO_AUTH) }
     }
 
     /// Sets the membership and returns its text.
@@ -232,14 +232,14 @@ impl Model {
         self.remove(&path.into());
     }
 
-    fn multi(&mut self, asker: ModelRequestContext<'_>, asks: &[SimRequest]) -> ModelOutcome {
+    fn multi(&mut self, requester: ModelRequestContext<'_>, requests: &[SimRequest]) -> ModelOutcome {
         let mut changes = Vec::new();
-        for (at, ask) in asks.iter().enumerate() {
-            match self.one(asker, ask, true) {
+        for (at, ask) in requests.iter().enumerate() {
+            match self.one(requester, ask, true) {
                 Ok(change) => changes.push(change),
                 Err(refused) => {
                     self.roll_back();
-                    let mut codes = vec![Code::RUNTIME_INCONSISTENCY; asks.len()];
+                    let mut codes = vec![Code::RUNTIME_INCONSISTENCY; requests.len()];
                     codes[..at].fill(Code::OK);
                     codes[at] = refused;
                     return ModelOutcome::MultiError(codes);
@@ -249,13 +249,13 @@ impl Model {
         ModelOutcome::Multi(changes)
     }
 
-    fn one(&mut self, asker: ModelRequestContext<'_>, ask: &SimRequest, in_multi: bool) -> Result<ModelChange, Code> {
+    fn one(&mut self, requester: ModelRequestContext<'_>, ask: &SimRequest, in_multi: bool) -> Result<ModelChange, Code> {
         match ask {
             SimRequest::Create { op: extension::CREATE_IF_NOT_EXISTS, path, mode, .. } => {
-                if let Some(skipped) = self.skip_create(asker, path, *mode)? {
+                if let Some(skipped) = self.skip_create(requester, path, *mode)? {
                     Ok(skipped)
                 } else {
-                    self.create(asker, opcode::CREATE, ask)
+                    self.create(requester, opcode::CREATE, ask)
                 }
             }
             SimRequest::Create { op, mode, .. } => {
@@ -266,16 +266,16 @@ impl Model {
                     (opcode::CREATE_TTL, mode) if !mode.has_ttl() => opcode::CREATE,
                     (op, _) => op,
                 };
-                self.create(asker, op, ask)
+                self.create(requester, op, ask)
             }
-            SimRequest::Delete { path, version } => self.delete(asker, path, *version),
-            SimRequest::TryRemove { path, version } => match self.delete(asker, path, *version) {
+            SimRequest::Delete { path, version } => self.delete(requester, path, *version),
+            SimRequest::TryRemove { path, version } => match self.delete(requester, path, *version) {
                 Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(ModelChange::DeleteSkipped),
                 other => other,
             },
-            SimRequest::RemoveRecursive { path, nodes_max } => self.delete_tree(asker, path, *nodes_max as u32),
+            SimRequest::RemoveRecursive { path, nodes_max } => self.delete_tree(requester, path, *nodes_max as u32),
             SimRequest::SetData { path, data, version } => {
-                let mut node = self.existing(asker, path, access::WRITE)?;
+                let mut node = self.existing(requester, path, access::WRITE)?;
                 if self.in_ensemble && path == CONFIG {
                     return Err(Code::BAD_ARGUMENTS);
                 }
@@ -293,8 +293,8 @@ impl Model {
                 if !valid(path) {
                     return Err(Code::BAD_ARGUMENTS);
                 }
-                let acl = self.shared(access::stored(acl, asker.ids)?);
-                let mut node = self.existing(asker, path, access::ADMIN)?;
+                let acl = self.shared(access::stored(acl, requester.ids)?);
+                let mut node = self.existing(requester, path, access::ADMIN)?;
                 node.stat.aversion = next(node.stat.aversion, *version)?;
                 let previous_acl = std::mem::replace(&mut node.acl, acl.clone());
                 let (path, stat) = (Rc::<str>::from(path.as_str()), node.stat);
@@ -303,11 +303,11 @@ impl Model {
                 Ok(ModelChange::SetAcl { path, acl, stat })
             }
             SimRequest::Check { path, version } => {
-                let node = self.existing(asker, path, access::READ)?;
+                let node = self.existing(requester, path, access::READ)?;
                 next(node.stat.version, *version).map(|_| ModelChange::Check)
             }
-            SimRequest::Replace if !access::is_super(asker.ids) => Err(Code::NO_AUTH),
-            SimRequest::Replace if self.staged_snapshot(asker.session) != old_tree::records() => Err(Code::BAD_ARGUMENTS),
+            SimRequest::Replace if !access::is_super(requester.ids) => Err(Code::NO_AUTH),
+            SimRequest::Replace if self.staged_snapshot(requester.session) != old_tree::records() => Err(Code::BAD_ARGUMENTS),
             SimRequest::Replace => {
                 self.replace();
                 Ok(ModelChange::Replaced)
@@ -320,21 +320,21 @@ impl Model {
         if acl[..] == self.open[..] { self.open.clone() } else { acl.into() }
     }
 
-    fn existing(&self, asker: ModelRequestContext<'_>, path: &str, need: i32) -> Result<ModelNodeVersion, Code> {
+    fn existing(&self, requester: ModelRequestContext<'_>, path: &str, need: i32) -> Result<ModelNodeVersion, Code> {
         if !valid(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let node = self.now(path).ok_or(Code::NO_NODE)?;
-        if permits(&node.acl, asker.ids, need) { Ok(node.clone()) } else { Err(Code::NO_AUTH) }
+        if permits(&node.acl, requester.ids, need) { Ok(node.clone()) } else { Err(Code::NO_AUTH) }
     }
 
-    fn create(&mut self, asker: ModelRequestContext<'_>, op: i32, ask: &SimRequest) -> Result<ModelChange, Code> {
+    fn create(&mut self, requester: ModelRequestContext<'_>, op: i32, ask: &SimRequest) -> Result<ModelChange, Code> {
         let SimRequest::Create { path, data, acl, mode, ttl_ms, .. } = ask else { unreachable!("checked by the caller") };
-        let owner = owner(asker.session, op, *mode, *ttl_ms)?;
+        let owner = owner(requester.session, op, *mode, *ttl_ms)?;
         let above = parent_or_bad(path)?;
-        let acl = self.shared(access::stored(acl, asker.ids)?);
+        let acl = self.shared(access::stored(acl, requester.ids)?);
         let parent = self.now(above).ok_or(Code::NO_NODE)?;
-        if !permits(&parent.acl, asker.ids, access::CREATE) {
+        if !permits(&parent.acl, requester.ids, access::CREATE) {
             return Err(Code::NO_AUTH);
         }
         let path: Rc<str> = match mode.is_sequential() {
@@ -374,19 +374,19 @@ impl Model {
     }
 
     /// Handles createIfNotExists: returns `Some` if the node exists. Sequential modes are rejected.
-    fn skip_create(&self, asker: ModelRequestContext<'_>, path: &str, mode: CreateMode) -> Result<Option<ModelChange>, Code> {
+    fn skip_create(&self, requester: ModelRequestContext<'_>, path: &str, mode: CreateMode) -> Result<Option<ModelChange>, Code> {
         if !matches!(mode, CreateMode::Persistent | CreateMode::Ephemeral) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let parent = self.now(parent_or_bad(path)?).ok_or(Code::NO_NODE)?;
-        if !permits(&parent.acl, asker.ids, access::CREATE) {
+        if !permits(&parent.acl, requester.ids, access::CREATE) {
             return Err(Code::NO_AUTH);
         }
         Ok(self.now(path).map(|_| ModelChange::CreateSkipped { path: path.into() }))
     }
 
-    fn delete(&mut self, asker: ModelRequestContext<'_>, path: &str, version: i32) -> Result<ModelChange, Code> {
-        let node = self.deletable(asker, path)?;
+    fn delete(&mut self, requester: ModelRequestContext<'_>, path: &str, version: i32) -> Result<ModelChange, Code> {
+        let node = self.deletable(requester, path)?;
         next(node.stat.version, version)?;
         if node.stat.num_children > 0 {
             return Err(Code::NOT_EMPTY);
@@ -398,30 +398,30 @@ impl Model {
     }
 
     /// Returns the node if the client may delete it, ignoring its version and children.
-    fn deletable(&self, asker: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
+    fn deletable(&self, requester: ModelRequestContext<'_>, path: &str) -> Result<&ModelNodeVersion, Code> {
         let above = parent_or_bad(path)?;
         if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let above = self.now(above).ok_or(Code::NO_NODE)?;
-        if !permits(&above.acl, asker.ids, access::DELETE) {
+        if !permits(&above.acl, requester.ids, access::DELETE) {
             return Err(Code::NO_AUTH);
         }
         self.now(path).ok_or(Code::NO_NODE)
     }
 
-    fn delete_tree(&mut self, asker: ModelRequestContext<'_>, path: &str, nodes_max: u32) -> Result<ModelChange, Code> {
-        self.deletable(asker, path)?;
-        let mut doomed = Vec::new();
-        self.gather(path, &mut doomed);
-        if doomed.len() > (nodes_max as usize).max(1) {
+    fn delete_tree(&mut self, requester: ModelRequestContext<'_>, path: &str, nodes_max: u32) -> Result<ModelChange, Code> {
+        self.deletable(requester, path)?;
+        let mut removed = Vec::new();
+        self.gather(path, &mut removed);
+        if removed.len() > (nodes_max as usize).max(1) {
             return Err(Code::NOT_EMPTY);
         }
         let node = |path: &Rc<str>| self.now(path).expect("a collected node exists");
-        if doomed.iter().map(node).any(|v| v.stat.num_children > 0 && !permits(&v.acl, asker.ids, access::DELETE)) {
+        if removed.iter().map(node).any(|v| v.stat.num_children > 0 && !permits(&v.acl, requester.ids, access::DELETE)) {
             return Err(Code::NO_AUTH);
         }
-        doomed.iter().for_each(|path| self.remove(path));
+        removed.iter().for_each(|path| self.remove(path));
         Ok(ModelChange::DeleteTree { path: path.into() })
     }
 

@@ -26,7 +26,7 @@ struct SimClientLink {
 impl ClientSlot {
     pub fn new(id: u64, plan: &SimPlan, rng: &mut SimRng) -> ClientSlot {
         let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, rng);
-        if plan.is_lastingly_slow() {
+        if plan.has_sustained_slowness() {
             // No request transfers leadership, so every election is the servers' own decision.
             client.swarm = RequestMix::only(&[Create, Ephemeral, Delete, RemoveTree, Set, Get, Sync, Register]);
             client.is_patient = id == 0;
@@ -58,7 +58,7 @@ impl ClientSlot {
 
 impl World {
     pub(super) fn client_turn(&mut self, client: usize) {
-        let busy_us = if self.plan.is_lastingly_slow() { 200_000 } else { 1000 };
+        let busy_us = if self.plan.has_sustained_slowness() { 200_000 } else { 1000 };
         let next_us = if self.faults_over { 40_000 } else { busy_us } + self.rng.below(8000) as u64;
         self.after(next_us, SimEvent::ClientTurn { client });
         if self.plan.read_only {

@@ -80,7 +80,7 @@ impl World {
         } else if let Some(at_us) = self.net.send(server, peer, frame, self.now_us, &mut self.rng) {
             self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             if matches!(message, Some(PeerMessage::Ack { epoch, upto, .. }) if upto.zxid > Zxid::ZERO && upto.zxid.epoch() < epoch) {
-                self.usurp_between(peer, at_us);
+                self.claim_epoch_between(peer, at_us);
             }
         }
     }
@@ -118,7 +118,7 @@ impl World {
         }
         for lane in TaskLane::ALL {
             // Work on the tree needs no disk. Slowing it too is a fault of its own, which liveness checks must not combine with the other.
-            let slow = if lane == TaskLane::Tree && self.plan.is_lastingly_slow() && !self.plan.offloads { 1 } else { slow };
+            let slow = if lane == TaskLane::Tree && self.plan.has_sustained_slowness() && !self.plan.offloads { 1 } else { slow };
             let process = self.machines.get_mut(&server).and_then(|machine| machine.process.as_mut()).expect("the process is running");
             let thread = process.thread(lane);
             if !thread.tasks.is_empty() && !std::mem::replace(&mut thread.busy, true) {

@@ -18,9 +18,10 @@ impl World {
             return;
         }
         let fault = self.plan.faults[index].1;
-        let kind = self.strike_process(fault).or_else(|| self.strike_network(fault)).or_else(|| self.strike_disk(fault, index));
-        let kind = kind.or_else(|| self.strike_slowness(fault, index)).or_else(|| self.strike_memory(fault, index));
-        if let Some(kind) = kind.or_else(|| self.strike_as_operator(fault, index)) {
+        let kind =
+            self.inject_process_fault(fault).or_else(|| self.inject_network_fault(fault)).or_else(|| self.inject_disk_fault(fault, index));
+        let kind = kind.or_else(|| self.inject_slowness(fault, index)).or_else(|| self.inject_memory_fault(fault, index));
+        if let Some(kind) = kind.or_else(|| self.inject_as_operator(fault, index)) {
             *self.report.faults.entry(kind).or_default() += 1;
         }
     }
@@ -38,7 +39,7 @@ impl World {
     }
 
     /// Injects a process or clock fault and returns its name; `None` for other faults or if there is no target.
-    fn strike_process(&mut self, fault: SimFault) -> Option<&'static str> {
+    fn inject_process_fault(&mut self, fault: SimFault) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
             SimFault::Stop { server, down_ms } => {
@@ -71,7 +72,7 @@ impl World {
                 Some("pause")
             }
             SimFault::Usurp { for_ms } => {
-                self.usurped_until_us = now_us + for_ms * 1000;
+                self.claimed_until_us = now_us + for_ms * 1000;
                 Some("usurpers")
             }
             SimFault::Interrupt { for_ms } => {
@@ -95,7 +96,7 @@ impl World {
         }
     }
 
-    fn strike_network(&mut self, fault: SimFault) -> Option<&'static str> {
+    fn inject_network_fault(&mut self, fault: SimFault) -> Option<&'static str> {
         match fault {
             SimFault::Reset { a, b } => {
                 let (a, b) = (self.fault_target(a)?, self.fault_target(b)?);
@@ -131,7 +132,7 @@ impl World {
         }
     }
 
-    fn strike_disk(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    fn inject_disk_fault(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         let now_us = self.now_us;
         match fault {
             SimFault::SlowDisk { server, factor, for_ms } => {
@@ -275,9 +276,9 @@ impl World {
 
     /// Schedules the deposing of a new leader during [`SimFault::Usurp`]: sometimes before its first batch, sometimes after it has served
     /// requests.
-    pub(super) fn usurp(&mut self, server: u16, epoch: u32) {
-        if self.usurped_until_us > self.now_us && self.usurped_epoch < epoch && !self.faults_over {
-            self.usurped_epoch = epoch;
+    pub(super) fn claim_epoch(&mut self, server: u16, epoch: u32) {
+        if self.claimed_until_us > self.now_us && self.claimed_epoch < epoch && !self.faults_over {
+            self.claimed_epoch = epoch;
             if self.rng.chance(50) {
                 self.usurper = Some((server, self.rng.below(7)));
                 return;
@@ -290,8 +291,8 @@ impl World {
 
     /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
     /// one. The other servers lose their unsynced writes.
-    pub(super) fn usurp_between(&mut self, server: u16, heard_us: u64) {
-        if self.usurped_until_us > self.now_us && !self.faults_over && self.rng.chance(20) {
+    pub(super) fn claim_epoch_between(&mut self, server: u16, heard_us: u64) {
+        if self.claimed_until_us > self.now_us && !self.faults_over && self.rng.chance(20) {
             let delay_us = self.rng.below(60) as u64;
             self.at(heard_us + delay_us, SimEvent::Depose { server, alone: true });
         }
@@ -467,7 +468,7 @@ impl World {
             shards: self.plan.shards + usize::from(self.plan.consumers > 0),
             has_consumers: self.plan.consumers > 0,
             election_timeout_ms: self.plan.election_timeout_ms,
-            sync_limit_ms: if self.plan.is_lastingly_slow() { 10_000 } else { 5 * self.plan.election_timeout_ms },
+            sync_limit_ms: if self.plan.has_sustained_slowness() { 10_000 } else { 5 * self.plan.election_timeout_ms },
             counter_max: self.plan.counter_max,
             snapshot_txns: self.plan.snapshot_txns,
             linearizable_reads: self.plan.linearizable_reads,

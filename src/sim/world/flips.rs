@@ -8,7 +8,7 @@ use falconer_core::tree::BitFlip;
 
 impl World {
     /// Injects [`SimFault::FlipBit`]. Tries again later if the server has no suitable node or is not serving.
-    pub(super) fn strike_memory(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    pub(super) fn inject_memory_fault(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         let SimFault::FlipBit { server, site, pick } = fault else { return None };
         if self.fault_target(server).and_then(|server| self.flip_bit(server, site, pick)).is_some() {
             return Some("flipped bit");

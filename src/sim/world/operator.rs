@@ -22,7 +22,7 @@ pub(super) enum Poison {
 
 impl World {
     /// Injects an operator's fault and returns its name; `None` for other faults or if it is not possible yet.
-    pub(super) fn strike_as_operator(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    pub(super) fn inject_as_operator(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         match fault {
             SimFault::EditList { server, list, down_ms } => {
                 self.edit_list(server, list, down_ms * 1000);

@@ -23,7 +23,7 @@ pub(super) struct SlowProgress {
 
 impl World {
     /// Injects a fault of this module and returns its name; `None` for other faults or if it is not possible yet.
-    pub(super) fn strike_slowness(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
+    pub(super) fn inject_slowness(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         match fault {
             SimFault::SlowNetwork { kbit_per_s, round_trip_ms, for_ms } => {
                 self.net.slow_down(LinkSpeed { kbit_per_s, delay_us: round_trip_ms * 500 }, self.now_us + for_ms * 1000);
@@ -65,7 +65,7 @@ impl World {
         sent.arrivals_us.into_iter().for_each(|at_us| self.at(at_us, SimEvent::Arrive { from, to, generation }));
         self.at(sent.done_us, SimEvent::Transmit { from, to, generation });
         // Messages that start or end a role are not overtaken, so judge only runs without a crash.
-        if self.plan.is_lastingly_slow() && self.crashes_planned() == 0 && !self.faults_over {
+        if self.plan.has_sustained_slowness() && self.crashes_planned() == 0 && !self.faults_over {
             let (waited_us, limit_us) = (sent.heartbeat_waited_us, self.net.transfer_us(HEARTBEAT_WAIT_BYTES, self.now_us));
             assert!(waited_us <= limit_us, "L8: a heartbeat of server {from} waits {waited_us} µs behind data for server {to}");
         }
@@ -93,7 +93,7 @@ impl World {
     /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash (L7), and expires sessions in time (G4).
     pub(super) fn check_slow_progress(&mut self) {
         let (now_ms, committed) = (self.now_ms(), self.invariants.last_committed());
-        if !self.plan.is_lastingly_slow() || now_ms < self.slow_progress.next_check_ms {
+        if !self.plan.has_sustained_slowness() || now_ms < self.slow_progress.next_check_ms {
             return;
         }
         let progress = &mut self.slow_progress;
@@ -115,7 +115,7 @@ impl World {
     pub(super) fn check_slow_catch_up(&self) {
         let serves = |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.node().serves());
         let had_time = self.plan.faults.last().is_some_and(|(at_ms, _)| self.now_ms() >= at_ms + ELECTION_MS);
-        if self.plan.is_lastingly_slow() && had_time {
+        if self.plan.has_sustained_slowness() && had_time {
             assert!(self.machines.values().all(serves), "L7: a server of a slow ensemble has not caught up: {}", self.describe());
         }
     }

@@ -196,8 +196,8 @@ fn slow_watchers_are_closed_earlier_under_memory_pressure() {
         server.call(writer, &create(&name));
         server.call(writer, &delete(&name));
     }
-    let figures = server.shards[0].stats();
-    assert!(figures.watchers_closed == 2 && figures.queued_bytes < 1_200_000, "{figures:?}");
+    let stats = server.shards[0].stats();
+    assert!(stats.watchers_closed == 2 && stats.queued_bytes < 1_200_000, "{stats:?}");
 }
 
 #[test]

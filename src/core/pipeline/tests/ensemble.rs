@@ -20,30 +20,30 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-struct TrioServer {
+struct TestMember {
     node: Sequencer,
     state: TreeState,
     route: u32,
     answers: Vec<(ConnId, SequencerResponse)>,
 }
 
-struct Trio {
-    members: BTreeMap<u16, TrioServer>,
+struct TestEnsemble {
+    members: BTreeMap<u16, TestMember>,
     now_ms: u64,
     /// Partitioned from all other servers.
     cut: u16,
 }
 
 /// A client connection on some server's shard, and its number of requests.
-struct TrioClient {
+struct TestClient {
     server: u16,
     shard: u16,
     conn: ConnId,
     requests: u32,
 }
 
-fn requester(server: u16, shard: u16) -> TrioClient {
-    TrioClient { server, shard, conn: ConnId::new(u32::from(shard), 1), requests: 0 }
+fn requester(server: u16, shard: u16) -> TestClient {
+    TestClient { server, shard, conn: ConnId::new(u32::from(shard), 1), requests: 0 }
 }
 
 fn encoded(name: &str) -> Vec<u8> {
@@ -51,26 +51,26 @@ fn encoded(name: &str) -> Vec<u8> {
     Identities::new(vec![AuthId { scheme: scheme.into(), id: name.into() }]).encoded().to_vec()
 }
 
-impl Trio {
+impl TestEnsemble {
     /// Starts the ensemble with server 3 as the leader.
-    fn new() -> Trio {
-        Trio::with(LocalSessionConfig::default())
+    fn new() -> TestEnsemble {
+        TestEnsemble::with(LocalSessionConfig::default())
     }
 
-    fn with(local: LocalSessionConfig) -> Trio {
+    fn with(local: LocalSessionConfig) -> TestEnsemble {
         let member = |id: u16| {
             let zab = ZabConfig::new(id, Ensemble::majority(1..=3, []));
             let mut config = SequencerConfig { zab, local, ..SequencerConfig::alone(id, 2) };
             config.prepare.auth.digest_enabled = true;
             let node = Sequencer::new(config, ZabStartState::fresh(7), 0);
-            (id, TrioServer { node, state: TreeState::new(false), route: 0, answers: Vec::new() })
+            (id, TestMember { node, state: TreeState::new(false), route: 0, answers: Vec::new() })
         };
-        let mut trio = Trio { members: (1..=3).map(member).collect(), now_ms: 0, cut: 0 };
-        for (id, member) in &mut trio.members {
+        let mut ensemble = TestEnsemble { members: (1..=3).map(member).collect(), now_ms: 0, cut: 0 };
+        for (id, member) in &mut ensemble.members {
             (1..=3).filter(|peer| peer != id).for_each(|peer| member.node.peer_up(peer, version::NEWEST, 0));
         }
-        trio.wait_for_leader(3);
-        trio
+        ensemble.wait_for_leader(3);
+        ensemble
     }
 
     /// Only this server can win, because the others stay silent until it asks for their votes.
@@ -98,7 +98,7 @@ impl Trio {
 
     fn turn(&mut self, id: u16) {
         let now_ms = self.now_ms;
-        let TrioServer { node, state, .. } = self.members.get_mut(&id).unwrap();
+        let TestMember { node, state, .. } = self.members.get_mut(&id).unwrap();
         node.applied(state, now_ms, 1_000_000);
         if let Some(check) = node.next_check() {
             node.checked(check.run(state));
@@ -115,7 +115,7 @@ impl Trio {
     }
 
     fn effect(&mut self, id: u16, effect: SequencerEffect) {
-        let TrioServer { node, state, route, answers } = self.members.get_mut(&id).unwrap();
+        let TestMember { node, state, route, answers } = self.members.get_mut(&id).unwrap();
         match effect {
             SequencerEffect::Publish(batch) => drop(CommittedBatch::new(state, batch, 1, id)),
             SequencerEffect::Down { message: FromSequencer::Route { number, .. }, .. } => *route = number,
@@ -126,7 +126,7 @@ impl Trio {
             } => {}
             SequencerEffect::Replication(ZabEffect::Promise(promise)) => node.promised(promise, self.now_ms),
             SequencerEffect::Replication(ZabEffect::Send { peer, message }) if ![id, peer].contains(&self.cut) => {
-                let TrioServer { node, state, .. } = self.members.get_mut(&peer).unwrap();
+                let TestMember { node, state, .. } = self.members.get_mut(&peer).unwrap();
                 node.peer_frame(id, &message.to_frame()[4..], None, state, self.now_ms, 1_000_000).expect("a message");
             }
             SequencerEffect::Replication(ZabEffect::Send { .. } | ZabEffect::Remember(_)) | SequencerEffect::Members(_) => {}
@@ -135,7 +135,7 @@ impl Trio {
     }
 
     /// `identity`: the identities that the connection sends with this request.
-    fn submit(&mut self, requester: &mut TrioClient, session: i64, op: i32, identity: Option<&str>, body: &[u8]) {
+    fn submit(&mut self, requester: &mut TestClient, session: i64, op: i32, identity: Option<&str>, body: &[u8]) {
         let ids = identity.map(encoded);
         let member = self.members.get_mut(&requester.server).unwrap();
         let (sequence, route) = (requester.requests, member.route);
@@ -145,20 +145,20 @@ impl Trio {
         self.settle();
     }
 
-    fn write(&mut self, requester: &mut TrioClient, session: i64, identity: Option<&str>, request: &Request<'_>) {
+    fn write(&mut self, requester: &mut TestClient, session: i64, identity: Option<&str>, request: &Request<'_>) {
         let mut body = Vec::new();
         request.encode(&mut body);
         self.submit(requester, session, request.opcode(), identity, &body);
     }
 
     /// Attaches the session to the connection.
-    fn attach(&mut self, requester: &mut TrioClient, session: i64) {
+    fn attach(&mut self, requester: &mut TestClient, session: i64) {
         self.submit(requester, session, op::ATTACH_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let owner = self.members[&requester.server].state.session(session).unwrap().owner;
         assert_eq!((owner.server, owner.shard, owner.conn), (requester.server, requester.shard, requester.conn.0));
     }
 
-    fn create_session(&mut self, requester: &mut TrioClient) -> i64 {
+    fn create_session(&mut self, requester: &mut TestClient) -> i64 {
         self.submit(requester, 0, op::CREATE_SESSION, None, &[&5000i32.to_be_bytes()[..], &[7; 16]].concat());
         let sessions = self.members[&requester.server].state.sessions().map(|(id, _)| id);
         sessions.max().expect("the session was just created")
@@ -199,163 +199,170 @@ fn create_own(path: &str) -> Request<'_> {
 #[test]
 fn a_moved_session_uses_the_identities_of_its_new_connection() {
     for (here, next) in [(1, 2), (2, 2)] {
-        let mut trio = Trio::new();
+        let mut ensemble = TestEnsemble::new();
         let (mut old, mut new) = (requester(here, 1), requester(here, 0));
-        let session = trio.create_session(&mut old);
-        trio.attach(&mut new, session);
-        trio.write(&mut new, session, Some("bob"), &create_own("/mine"));
+        let session = ensemble.create_session(&mut old);
+        ensemble.attach(&mut new, session);
+        ensemble.write(&mut new, session, Some("bob"), &create_own("/mine"));
         // The old connection's shard is read later in the iteration, and does not know yet that the session has moved.
-        trio.write(&mut old, session, Some("eve"), &set("/mine", -1));
-        assert_eq!((trio.version(here, "/mine"), &trio.members[&here].answers[..]), (0, &[(old.conn, SequencerResponse::Drop)][..]));
-        trio.lose_leader(next);
-        trio.write(&mut new, session, None, &set("/mine", -1));
-        assert_eq!(trio.version(here, "/mine"), 1, "server {next} leads");
+        ensemble.write(&mut old, session, Some("eve"), &set("/mine", -1));
+        assert_eq!(
+            (ensemble.version(here, "/mine"), &ensemble.members[&here].answers[..]),
+            (0, &[(old.conn, SequencerResponse::Drop)][..])
+        );
+        ensemble.lose_leader(next);
+        ensemble.write(&mut new, session, None, &set("/mine", -1));
+        assert_eq!(ensemble.version(here, "/mine"), 1, "server {next} leads");
     }
 }
 
 /// A follower that becomes leader must not use stale identities of a client that moved to another server.
 #[test]
 fn a_new_leader_does_not_use_stale_identities() {
-    let mut trio = Trio::new();
+    let mut ensemble = TestEnsemble::new();
     let (mut old, mut new) = (requester(2, 0), requester(1, 0));
-    let session = trio.create_session(&mut old);
-    trio.write(&mut old, session, Some("eve"), &create_own("/mine"));
-    trio.attach(&mut new, session);
-    trio.lose_leader(2);
+    let session = ensemble.create_session(&mut old);
+    ensemble.write(&mut old, session, Some("eve"), &create_own("/mine"));
+    ensemble.attach(&mut new, session);
+    ensemble.lose_leader(2);
     // The client's own server has evicted its identities, because too many clients had long ones.
-    trio.write(&mut new, session, None, &set("/mine", -1));
+    ensemble.write(&mut new, session, None, &set("/mine", -1));
     // Later requests must not be executed without it, whatever identities the client has added since.
-    trio.write(&mut new, session, Some("eve"), &set("/mine", -1));
-    assert_eq!((trio.version(1, "/mine"), &trio.members[&1].answers[..]), (0, &[(new.conn, SequencerResponse::Drop); 2][..]));
+    ensemble.write(&mut new, session, Some("eve"), &set("/mine", -1));
+    assert_eq!((ensemble.version(1, "/mine"), &ensemble.members[&1].answers[..]), (0, &[(new.conn, SequencerResponse::Drop); 2][..]));
 }
 
 /// A follower keeps its clients' identities, because their sessions have not ended.
 #[test]
 fn a_malformed_replacement_changes_nothing() {
-    let mut trio = Trio::new();
+    let mut ensemble = TestEnsemble::new();
     let mut client = requester(1, 0);
-    let session = trio.create_session(&mut client);
-    trio.write(&mut client, session, Some("eve"), &create_own("/mine"));
-    trio.write(&mut client, session, None, &Request::Extension(ExtensionRequest::Replace));
-    trio.lose_leader(2);
-    trio.write(&mut client, session, None, &set("/mine", -1));
-    assert_eq!(trio.version(1, "/mine"), 1);
+    let session = ensemble.create_session(&mut client);
+    ensemble.write(&mut client, session, Some("eve"), &create_own("/mine"));
+    ensemble.write(&mut client, session, None, &Request::Extension(ExtensionRequest::Replace));
+    ensemble.lose_leader(2);
+    ensemble.write(&mut client, session, None, &set("/mine", -1));
+    assert_eq!(ensemble.version(1, "/mine"), 1);
 }
 
 /// A server can claim that a session is local after the leader has upgraded and closed it.
 #[test]
 fn a_late_request_does_not_recreate_a_session() {
-    let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
+    let mut ensemble = TestEnsemble::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let mut client = requester(1, 0);
     let terms = SessionParams { timeout_ms: 5000, password: [7; 16] };
-    trio.submit(&mut client, 0, op::CREATE_SESSION, None, &terms.encode());
-    let SequencerResponse::Attached { session, .. } = trio.members[&1].answers[0].1 else { panic!("{:?}", trio.members[&1].answers) };
-    let sessions = |trio: &Trio| [1, 2, 3].map(|id| trio.members[&id].state.session_count());
-    assert_eq!(sessions(&trio), [0; 3]);
-    trio.write(&mut client, session, Some("bob"), &create_as("/e", CreateMode::Ephemeral));
-    assert_eq!((sessions(&trio), trio.members[&1].node.local_sessions()), ([1; 3], 0));
-    trio.write(&mut client, session, None, &Request::CloseSession);
-    assert_eq!(sessions(&trio), [0; 3]);
+    ensemble.submit(&mut client, 0, op::CREATE_SESSION, None, &terms.encode());
+    let SequencerResponse::Attached { session, .. } = ensemble.members[&1].answers[0].1 else {
+        panic!("{:?}", ensemble.members[&1].answers)
+    };
+    let sessions = |ensemble: &TestEnsemble| [1, 2, 3].map(|id| ensemble.members[&id].state.session_count());
+    assert_eq!(sessions(&ensemble), [0; 3]);
+    ensemble.write(&mut client, session, Some("bob"), &create_as("/e", CreateMode::Ephemeral));
+    assert_eq!((sessions(&ensemble), ensemble.members[&1].node.local_sessions()), ([1; 3], 0));
+    ensemble.write(&mut client, session, None, &Request::CloseSession);
+    assert_eq!(sessions(&ensemble), [0; 3]);
     let (mut body, ids, late) = (Vec::new(), encoded("bob"), create_as("/late", CreateMode::Ephemeral));
     late.encode(&mut body);
-    let say = |trio: &mut Trio, as_of: Zxid| {
+    let say = |ensemble: &mut TestEnsemble, as_of: Zxid| {
         let local = Some(LocalSessionInfo { terms, as_of });
         let submit =
             SubmitRequest { conn: client.conn, sequence: 9, route: 0, opcode: late.opcode(), session, local, ids: Some(&ids), body: &body };
-        let TrioServer { node, state, .. } = trio.members.get_mut(&3).unwrap();
+        let TestMember { node, state, .. } = ensemble.members.get_mut(&3).unwrap();
         let forward = PeerMessage::Forward { epoch: node.stats().epoch, boot: 1, shard: 0, submit: &submit.record() };
-        node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
-        trio.settle();
-        sessions(trio)
+        node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, ensemble.now_ms, 1_000_000).expect("a message");
+        ensemble.settle();
+        sessions(ensemble)
     };
-    assert_eq!(say(&mut trio, Zxid::ZERO), [0; 3]);
-    assert_eq!(say(&mut trio, Zxid::MAX), [1; 3], "the server has seen the upgrade, so its claim is accepted");
+    assert_eq!(say(&mut ensemble, Zxid::ZERO), [0; 3]);
+    assert_eq!(say(&mut ensemble, Zxid::MAX), [1; 3], "the server has seen the upgrade, so its claim is accepted");
 }
 
 /// Otherwise two operators who want different leaders could keep the ensemble in a loop of leadership transfers.
 #[test]
 fn a_transfer_request_deposes_at_most_one_leader() {
-    let mut trio = Trio::new();
+    let mut ensemble = TestEnsemble::new();
     let mut client = requester(1, 0);
-    let session = trio.create_session(&mut client);
-    let leads = |trio: &Trio, id: u16| matches!(trio.members[&id].node.role_status(), RoleStatus::Leading { .. });
+    let session = ensemble.create_session(&mut client);
+    let leads = |ensemble: &TestEnsemble, id: u16| matches!(ensemble.members[&id].node.role_status(), RoleStatus::Leading { .. });
     let request_kind = |id: i32| id.to_be_bytes();
-    trio.wait(500);
-    trio.submit(&mut client, session, LEAD, Some("super"), &request_kind(2));
-    trio.wait(500);
-    assert!(leads(&trio, 2));
-    assert_eq!(trio.members[&1].answers, [(client.conn, SequencerResponse::Synced)]);
+    ensemble.wait(500);
+    ensemble.submit(&mut client, session, LEAD, Some("super"), &request_kind(2));
+    ensemble.wait(500);
+    assert!(leads(&ensemble, 2));
+    assert_eq!(ensemble.members[&1].answers, [(client.conn, SequencerResponse::Synced)]);
     // The request as resubmitted after the leader that received it is gone.
-    trio.submit(&mut client, session, op::LEADS, None, &request_kind(2));
-    trio.submit(&mut client, session, op::LEADS, None, &request_kind(3));
-    trio.wait(500);
-    assert!(leads(&trio, 2));
+    ensemble.submit(&mut client, session, op::LEADS, None, &request_kind(2));
+    ensemble.submit(&mut client, session, op::LEADS, None, &request_kind(3));
+    ensemble.wait(500);
+    assert!(leads(&ensemble, 2));
     let refused = SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS };
-    assert_eq!(trio.members[&1].answers[1..], [(client.conn, SequencerResponse::Synced), (client.conn, refused)]);
-    trio.submit(&mut client, session, LEAD, None, &request_kind(3));
-    trio.wait(500);
-    assert!(leads(&trio, 3));
+    assert_eq!(ensemble.members[&1].answers[1..], [(client.conn, SequencerResponse::Synced), (client.conn, refused)]);
+    ensemble.submit(&mut client, session, LEAD, None, &request_kind(3));
+    ensemble.wait(500);
+    assert!(leads(&ensemble, 3));
 }
 
 /// The client of a local session can reach another server before the session's upgrade is committed.
 #[test]
 fn a_local_session_moves_during_its_upgrade() {
-    let mut trio = Trio::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
+    let mut ensemble = TestEnsemble::with(LocalSessionConfig { enabled: true, upgrading: true, sessions_max: 0 });
     let (mut old, new) = (requester(3, 0), requester(1, 0));
     let terms = SessionParams { timeout_ms: 5000, password: [7; 16] }.encode();
-    trio.submit(&mut old, 0, op::CREATE_SESSION, None, &terms);
-    let SequencerResponse::Attached { session, .. } = trio.members[&3].answers[0].1 else { panic!("{:?}", trio.members[&3].answers) };
+    ensemble.submit(&mut old, 0, op::CREATE_SESSION, None, &terms);
+    let SequencerResponse::Attached { session, .. } = ensemble.members[&3].answers[0].1 else {
+        panic!("{:?}", ensemble.members[&3].answers)
+    };
     let (mut body, ids, ephemeral) = (Vec::new(), encoded("bob"), create_as("/e", CreateMode::Ephemeral));
     ephemeral.encode(&mut body);
-    let TrioServer { node, state, route, .. } = trio.members.get_mut(&3).unwrap();
+    let TestMember { node, state, route, .. } = ensemble.members.get_mut(&3).unwrap();
     let submit = SubmitRequest { conn: old.conn, sequence: 1, route: *route, opcode: 0, session, local: None, ids: None, body: &terms };
     let create = SubmitRequest { opcode: ephemeral.opcode(), ids: Some(&ids), body: &body, ..submit };
-    node.up(0, ToSequencer::Submit(create), state, trio.now_ms, 1_000_000);
+    node.up(0, ToSequencer::Submit(create), state, ensemble.now_ms, 1_000_000);
     let attach = SubmitRequest { conn: new.conn, opcode: op::ATTACH_SESSION, ..submit }.record();
     let forward = PeerMessage::Forward { epoch: node.stats().epoch, boot: 1, shard: 0, submit: &attach };
-    node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, trio.now_ms, 1_000_000).expect("a message");
-    trio.settle();
-    assert_eq!(trio.members[&3].state.session(session).map(|session| session.owner.server), Some(1));
+    node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, ensemble.now_ms, 1_000_000).expect("a message");
+    ensemble.settle();
+    assert_eq!(ensemble.members[&3].state.session(session).map(|session| session.owner.server), Some(1));
 }
 
 /// Each server's client has a large subtree, and all delete theirs at once. Only the first is deleted so far.
-fn three_large_removals() -> (Trio, Vec<(TrioClient, i64)>) {
-    let (mut trio, mut clients) = (Trio::new(), Vec::new());
+fn three_large_removals() -> (TestEnsemble, Vec<(TestClient, i64)>) {
+    let (mut ensemble, mut clients) = (TestEnsemble::new(), Vec::new());
     for server in 1..=3 {
         let (mut client, child) = (requester(server, 0), format!("/{server}/"));
-        let session = trio.create_session(&mut client);
-        trio.write(&mut client, session, Some("bob"), &create(&child[..2]));
+        let session = ensemble.create_session(&mut client);
+        ensemble.write(&mut client, session, Some("bob"), &create(&child[..2]));
         let ops = MultiOps::encode_ops(&vec![create_as(&child, CreateMode::PersistentSequential); LARGE_STEP_NODES as usize]);
-        trio.write(&mut client, session, None, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
-        trio.wait(10);
+        ensemble.write(&mut client, session, None, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+        ensemble.wait(10);
         clients.push((client, session));
     }
     for (client, session) in &mut clients {
         let removal = ExtensionRequest::RemoveRecursive { path: format!("/{}", client.server).into(), nodes_max: u32::MAX };
-        trio.write(client, *session, None, &Request::Extension(removal));
+        ensemble.write(client, *session, None, &Request::Extension(removal));
     }
-    assert_eq!(subtrees_left(&trio), [false, true, true]);
-    (trio, clients)
+    assert_eq!(subtrees_left(&ensemble), [false, true, true]);
+    (ensemble, clients)
 }
 
-fn subtrees_left(trio: &Trio) -> [bool; 3] {
-    ["/1", "/2", "/3"].map(|path| trio.members[&1].state.find(path).is_some())
+fn subtrees_left(ensemble: &TestEnsemble) -> [bool; 3] {
+    ["/1", "/2", "/3"].map(|path| ensemble.members[&1].state.find(path).is_some())
 }
 
 #[test]
 fn large_transactions_are_paced_and_other_sessions_overtake_them() {
-    let (mut trio, mut clients) = three_large_removals();
-    clients.iter_mut().for_each(|(client, session)| trio.write(client, *session, None, &set("/", -1)));
-    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false, true, true], 1));
-    trio.wait(10);
-    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false, false, true], 2));
-    trio.wait(10);
-    assert_eq!((subtrees_left(&trio), trio.version(1, "/")), ([false; 3], 3));
+    let (mut ensemble, mut clients) = three_large_removals();
+    clients.iter_mut().for_each(|(client, session)| ensemble.write(client, *session, None, &set("/", -1)));
+    assert_eq!((subtrees_left(&ensemble), ensemble.version(1, "/")), ([false, true, true], 1));
+    ensemble.wait(10);
+    assert_eq!((subtrees_left(&ensemble), ensemble.version(1, "/")), ([false, false, true], 2));
+    ensemble.wait(10);
+    assert_eq!((subtrees_left(&ensemble), ensemble.version(1, "/")), ([false; 3], 3));
 }
 
 #[test]
 fn a_deferred_request_goes_to_the_next_leader() {
-    let (mut trio, _) = three_large_removals();
-    trio.lose_leader(2);
-    assert_eq!(subtrees_left(&trio), [false, false, true]);
+    let (mut ensemble, _) = three_large_removals();
+    ensemble.lose_leader(2);
+    assert_eq!(subtrees_left(&ensemble), [false, false, true]);
 }

@@ -157,8 +157,8 @@ impl SimulatedZkLearner {
 
     /// Delivers the pending packets in both directions. The test responds to pings itself.
     fn exchange(&mut self, server: &mut SoloServer) {
-        let said = self.follower.outgoing();
-        self.send(server, &said);
+        let packets = self.follower.outgoing();
+        self.send(server, &packets);
         server.settle();
         for effect in server.learners.as_mut().unwrap().take_effects() {
             match effect {
@@ -173,12 +173,12 @@ impl SimulatedZkLearner {
         }
     }
 
-    fn send(&self, server: &mut SoloServer, mut said: &[u8]) {
-        while !said.is_empty() {
-            let mut input = ZkInput::new(said);
+    fn send(&self, server: &mut SoloServer, mut packets: &[u8]) {
+        while !packets.is_empty() {
+            let mut input = ZkInput::new(packets);
             let packet = ZkLearnerPacket::read(&mut input).unwrap();
             server.learners.as_mut().unwrap().take(self.link, packet);
-            said = &said[input.offset() as usize..];
+            packets = &packets[input.offset() as usize..];
         }
     }
 
@@ -216,9 +216,9 @@ impl SimulatedZkLearner {
     }
 
     fn submit_raw(&self, server: &mut SoloServer, session: i64, cxid: i32, opcode: i32, record: &[u8]) {
-        let mut said = Vec::new();
-        packet::request(session, cxid, opcode, record, &mut said);
-        self.send(server, &said);
+        let mut packets = Vec::new();
+        packet::request(session, cxid, opcode, record, &mut packets);
+        self.send(server, &packets);
     }
 
     fn revalidate(&self, server: &mut SoloServer, session: i64) {

@@ -78,10 +78,10 @@ impl Zab {
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
     pub fn transfer_before_shutdown(&mut self) -> bool {
-        let (now_ms, heir, could) = (self.now_ms, self.best_successor(), self.others_can_lead(Zxid::begin(self.epoch())));
-        let Some(leader) = self.leader().filter(|leader| leader.established && could && heir.is_some()) else { return false };
+        let (now_ms, successor, could) = (self.now_ms, self.best_successor(), self.others_can_lead(Zxid::begin(self.epoch())));
+        let Some(leader) = self.leader().filter(|leader| leader.established && could && successor.is_some()) else { return false };
         leader.yielding_since_ms.get_or_insert(now_ms);
-        leader.successor = heir;
+        leader.successor = successor;
         true
     }
 

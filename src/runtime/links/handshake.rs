@@ -80,7 +80,7 @@ pub fn shake<'a>(
     let outcome = match channel {
         None => exchange_messages(&mut socket, handshake, first),
         Some(channel) => {
-            channel.shake_hands(&mut socket).map_err(io)?;
+            channel.complete_handshake(&mut socket).map_err(io)?;
             credentials.within(channel, peers).into_iter().for_each(|session| handshake.within(session));
             exchange_messages(&mut channel.over(&mut socket), handshake, first)
         }

@@ -2,7 +2,7 @@
 //! not affect the kind. Incoming connections share a separate limit, which bounds memory and keeps them from suppressing warnings about
 //! the peers that this server dials.
 
-use super::shake::LinkFailure;
+use super::handshake::LinkFailure;
 use falconer_auth::tls::BadCertificate;
 use falconer_core::peer::HandshakeRefusal;
 use std::collections::HashMap;
@@ -58,10 +58,10 @@ pub struct LinkFailureThrottle(HashMap<(LinkFailureSource, LinkFailureKind), Ins
 impl LinkFailureThrottle {
     /// Returns true if the failure should be logged, and records it.
     pub fn is_due(&mut self, about: LinkFailureSource, kind: LinkFailureKind, now: Instant) -> bool {
-        self.0.retain(|_, said| now < *said + AGAIN);
+        self.0.retain(|_, logged| now < *logged + AGAIN);
         let is_incoming = |about: &LinkFailureSource| matches!(about, LinkFailureSource::Visitor(_));
-        let crowded = is_incoming(&about) && self.0.keys().filter(|(about, _)| is_incoming(about)).count() >= INCOMING_MAX;
-        if crowded || self.0.contains_key(&(about, kind)) {
+        let is_full = is_incoming(&about) && self.0.keys().filter(|(about, _)| is_incoming(about)).count() >= INCOMING_MAX;
+        if is_full || self.0.contains_key(&(about, kind)) {
             return false;
         }
         self.0.insert((about, kind), now);
