@@ -1,12 +1,14 @@
 """Nodes above 8 MiB, which need a raised jute.maxbuffer and format version 4."""
 
 import os
+import socket
 import threading
 import time
 from pathlib import Path
 
 import pytest
 import servers
+import timing
 import wire
 from kazoo.client import KazooState
 from kazoo.exceptions import BadArgumentsError, ConnectionLoss
@@ -36,6 +38,23 @@ def test_a_node_of_64_mib_is_written_and_survives_a_crash(make_server):
     server.kill()
     client = patient_session(server.start())
     assert client.get_data("/large")[0] == data and client.get_data("/after")[0] == b"small"
+
+
+def test_large_writes_of_several_clients_keep_their_order_and_outlast_a_dropped_one(make_server):
+    server = make_server(SETTINGS, flags=["--shards", "1"]).start()
+    clients, values = [kazoo_client(server, timeout_s=40) for _ in range(2)], [pattern(5 * MIB + n) for n in range(2)]
+    dropped = kazoo_client(server, timeout_s=40)
+    dropped.create_async("/dropped", pattern(9 * MIB))
+    results = []
+    for number, (client, data) in enumerate(zip(clients, values, strict=True)):
+        path = f"/large-{number}"
+        results.append([client.create_async(path, b"first"), client.set_async(path, data), client.get_async(path), client.set_async(path, b"")])
+    dropped._connection._socket.shutdown(socket.SHUT_RDWR)
+    for (_, large, read, last), data in zip(results, values, strict=True):
+        assert (large.get(30).version, read.get(30)[0] == data, last.get(30).version) == (1, True, 2)
+    assert clients[0].set("/large-0", values[1]).dataLength == len(values[1])
+    for client in (*clients, dropped):
+        end(client)
 
 
 def test_a_multi_may_be_as_large_as_the_limit(make_server):
@@ -72,6 +91,7 @@ def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
         assert client.get_data("/direct")[0] == data and client.get_data("/forwarded")[0] == data
         stop.set()
         reader.join()
+        timing.check(max(waits) < 0.1, f"the longest of {len(waits)} reads at the leader took {max(waits):.3f} s")
         print(f"the longest of {len(waits)} reads at the leader took {max(waits):.3f} s")
         assert bystander.set("/", b"").mzxid >> 32 == epoch and bystander.states == [KazooState.CONNECTED], ensemble.logs()
         end(bystander)

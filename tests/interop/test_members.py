@@ -7,6 +7,7 @@ import subprocess
 import threading
 import time
 
+import host_disk
 import pytest
 import servers
 import timing
@@ -207,7 +208,7 @@ def test_the_list_says_how_everybody_is(crew):
     crew.add(3)
     code, lines, said = run("add", *[f"{number}={crew.lines[number]}" for number in (2, 3)])
     assert (code, len(lines)) == (0, 4), said
-    until("everybody is well", lambda: all(line.endswith("well") for line in run()[1][1:]))
+    until("everybody is well", lambda: all(host_disk.is_well(line) for line in run()[1][1:]))
     crew.members[3].kill()
 
     def lists_the_failure():

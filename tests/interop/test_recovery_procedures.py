@@ -5,6 +5,7 @@ import re
 import subprocess
 import textwrap
 
+import host_disk
 import pytest
 import servers
 import test_members
@@ -30,7 +31,8 @@ def shell(command, server, code=0, **environment):
     script = f'falconer() {{ "{servers.BINARY}" "$@"; }}\n{command}'
     environment = {**os.environ, "FALCONER_SERVER": server.hosts, **environment}
     done = subprocess.run(["sh", "-ec", script], env=environment, capture_output=True, text=True, timeout=60)
-    assert done.returncode == code, command + done.stdout + done.stderr
+    is_excused = (done.returncode, code) == (1, 0) and host_disk.is_only_warning(done.stdout)
+    assert done.returncode == code or is_excused, command + done.stdout + done.stderr
     return done.stdout
 
 

@@ -14,6 +14,7 @@ import threading
 import time
 import types
 
+import host_disk
 import pytest
 import servers
 from kazoo.exceptions import BadArgumentsError, KazooException
@@ -104,7 +105,7 @@ class Site:
 
     def status(self, number):
         command = [servers.BINARY, "status", "--json", "--server", self.servers[number].hosts]
-        return json.loads(subprocess.run(command, capture_output=True, text=True, timeout=30).stdout)
+        return host_disk.without_its_findings(json.loads(subprocess.run(command, capture_output=True, text=True, timeout=30).stdout))
 
     def says(self, number, text):
         until(f"the status says {text!r}", lambda: any(text in f["what"] + f["advice"] for f in self.status(number)["findings"]))
