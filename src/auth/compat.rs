@@ -1,7 +1,15 @@
 //! Methods under the names that they had in release 0.1.0.
 
-use crate::tls::{PeerTlsConfig, PeerTlsSession, TlsAcceptor, TlsSession, TlsSessionError};
+use crate::tls::{Certificate, PeerTlsConfig, PeerTlsSession, TlsAcceptor, TlsSession, TlsSessionError};
 use std::io::{self, Read, Write};
+
+impl Certificate<'_> {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `server_use_problem`")]
+    pub fn unfit_for_server(&self, unix_s: i64) -> Option<&'static str> {
+        self.server_use_problem(unix_s)
+    }
+}
 
 impl TlsAcceptor {
     #[doc(hidden)]

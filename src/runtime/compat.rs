@@ -9,7 +9,6 @@ use crate::mesh::{ByteConsumer, SlotConsumer};
 use crate::os::files::{FileDisk, FilesError};
 use crate::peers::PeerLinkDriver;
 use crate::ring::{IoRing, ReceivedBuffer};
-use crate::shard::ShardDriver;
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use std::path::PathBuf;
 
@@ -26,7 +25,6 @@ falconer_core::renamed! {
     PeerLinkDriver::has_news(self: &Self) -> bool => has_pending;
     SaslConfig::has_somebody(self: &Self) -> bool => has_users;
     ServerStats::why_not_ready(self: &Self) -> Option<String> => not_ready_reason;
-    ShardDriver::shake_hands(self: &mut Self, ring: &mut IoRing) => advance_handshakes;
 }
 
 impl<T: Send + Sync> CommitReader<T> {

@@ -95,6 +95,11 @@ impl CoreLoop {
         shard.tick(ring, now);
         shard.submit(ring);
         if let Some(pipeline) = pipeline {
+            if !self.poll_for.is_zero() && shard.replica().has_answered() {
+                // A polling thread has time for an extra system call, so that responses do not wait for the pipeline.
+                shard.act(ring, now);
+                ring.enter(None).expect("cannot submit to the I/O ring");
+            }
             pipeline.order(ring, now);
             pipeline.settle();
         }

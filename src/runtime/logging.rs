@@ -37,6 +37,7 @@ const TARGETS: &[(&str, &[&str])] = &[
     ("falconer::server::pipeline", &["falconer_core::pipeline::iteration"]),
     ("falconer::server", &["falconer_core::pipeline"]),
     ("falconer::runtime::core_thread", &["falconer_runtime::settings"]),
+    ("falconer::runtime::pipeline::standing", &["falconer_runtime::pipeline::role"]),
     ("falconer::runtime::readiness", &["falconer_runtime::os::readiness"]),
     ("falconer::runtime", &["falconer_runtime"]),
     ("falconer::logging", &["falconer_runtime::logging"]),
@@ -229,8 +230,8 @@ mod tests {
             ("falconer::za=debug", "unknown log module"),
             ("info falconer=debug", "unknown log module"),
         ] {
-            let printed = filter(wrong).unwrap_err();
-            assert!(printed.contains(why) && printed.contains("falconer::zab"), "{wrong}: {printed}");
+            let error = filter(wrong).unwrap_err();
+            assert!(error.contains(why) && error.contains("falconer::zab"), "{wrong}: {error}");
         }
     }
 }

@@ -31,7 +31,9 @@ impl ThreadPlacement {
     /// Places all threads of a server on `machine`.
     pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
         let mut threads = config.threads.clone();
-        if threads.pipeline == PipelinePlacement::Auto && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX {
+        // A list of CPUs has already determined the number of shards.
+        let is_free = threads.pipeline == PipelinePlacement::Auto && !matches!(threads.pinning, Pinning::Cpus(_));
+        if is_free && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX {
             threads.pipeline = PipelinePlacement::Dedicated;
         }
         ThreadPlacement::with_apply(machine, &threads, config.tuning.apply, config.server.id)
@@ -163,5 +165,17 @@ mod tests {
         let listed = ThreadPlacement::on(&two, &threads(Some(1), Pinning::Cpus(vec![1]), PipelinePlacement::Shared), 7);
         assert_eq!((listed.cores(), listed.dedicated()), (&[Some(1)][..], false));
         assert_eq!(ThreadPlacement::on(&two, &threads(Some(1), Pinning::None, PipelinePlacement::Shared), 0).cores(), [None]);
+    }
+
+    #[test]
+    fn a_server_for_large_nodes_gives_the_pipeline_its_own_thread() {
+        let mut config = Config::default();
+        assert!(!ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
+        config.client.frame_bytes_max = 65 << 20;
+        assert!(ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
+        config.threads = threads(Some(2), Pinning::Cpus(vec![0, 1]), PipelinePlacement::Auto);
+        assert_eq!(ThreadPlacement::of(&machine(1, 2, 2), &config).cores(), [Some(0), Some(1)]);
+        config.threads = threads(None, Pinning::Auto, PipelinePlacement::Shared);
+        assert!(!ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
     }
 }

@@ -16,7 +16,7 @@ use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// Size of the local header, which precedes the batch header and is specific to one server's disk.
 pub const LOCAL_HEADER_BYTES: usize = 64;
@@ -246,7 +246,8 @@ impl BatchBuilder {
             chain: 0,
         };
         header.encode(&mut buf[LOCAL_HEADER_BYTES..]);
-        header.chain = chain_hash(&buf, header.bytes as usize);
+        // The chain field is still zero, so this equals `chain_hash`.
+        header.chain = xxh3_128(&buf[LOCAL_HEADER_BYTES..at]);
         buf[LOCAL_HEADER_BYTES + 80..LOCAL_HEADER_BYTES + 96].copy_from_slice(&header.chain.to_le_bytes());
         self.end = BODY_START;
         Batch { buf, header }

@@ -1,8 +1,9 @@
 """Nodes above 8 MiB, which need a raised jute.maxbuffer and format version 4."""
 
+import itertools
+import multiprocessing
 import os
 import socket
-import threading
 import time
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from kazoo.exceptions import BadArgumentsError, ConnectionLoss
 from sessions import end, kazoo_client
 from test_slowness import long
 
+processes = multiprocessing.get_context("spawn")
 MIB = 1 << 20
 SETTINGS = {**servers.QUICK, "tickTime": 2000, "jute.maxbuffer": 65 * MIB}
 
@@ -66,23 +68,28 @@ def test_a_multi_may_be_as_large_as_the_limit(make_server):
     end(client)
 
 
+def measure_reads(port, stop, longest_s):
+    """Reads on several connections in turn, so that every shard has one."""
+    sessions = itertools.cycle([wire.open_session(port, timeout_ms=40_000) for _ in range(8)])
+    while not stop.wait(0.002):
+        begin = time.monotonic()
+        next(sessions).get_data("/")
+        longest_s.value = max(longest_s.value, time.monotonic() - begin)
+
+
 @long
 def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
     ensemble, data = servers.Ensemble(3, SETTINGS, apache=servers.ORACLE), pattern(64 * MIB)
     try:
         leader = ensemble.start().leader()
         follower, late = (server for server in ensemble.servers if server is not leader)
-        bystander, waits, stop = kazoo_client(leader, timeout_s=40), [], threading.Event()
+        bystander = kazoo_client(leader, timeout_s=40)
         epoch = bystander.set("/", b"").mzxid >> 32
-
-        def read():
-            while not stop.wait(0.01):
-                begin = time.monotonic()
-                bystander.get("/")
-                waits.append(time.monotonic() - begin)
-
-        reader = threading.Thread(target=read, daemon=True)
+        # A thread would measure this interpreter, whose lock is held while it copies 64 MiB.
+        stop, longest_s = processes.Event(), processes.Value("d")
+        reader = processes.Process(target=measure_reads, args=(leader.port, stop, longest_s), daemon=True)
         reader.start()
+        wire.eventually(lambda: longest_s.value > 0)
         patient_session(leader).create("/direct", data)
         late.kill()
         patient_session(follower).create("/forwarded", data)
@@ -91,8 +98,9 @@ def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
         assert client.get_data("/direct")[0] == data and client.get_data("/forwarded")[0] == data
         stop.set()
         reader.join()
-        timing.check(max(waits) < 0.1, f"the longest of {len(waits)} reads at the leader took {max(waits):.3f} s")
-        print(f"the longest of {len(waits)} reads at the leader took {max(waits):.3f} s")
+        assert reader.exitcode == 0
+        print(f"the longest read at the leader took {longest_s.value:.3f} s")
+        timing.check(longest_s.value < 0.1, f"a read at the leader took {longest_s.value:.3f} s")
         assert bystander.set("/", b"").mzxid >> 32 == epoch and bystander.states == [KazooState.CONNECTED], ensemble.logs()
         end(bystander)
     finally:

@@ -3,7 +3,7 @@
 use super::AuthConfig;
 use falconer_wire::jute::{self, JuteReader, Malformed};
 use falconer_wire::record::{Acl, AuthId};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -101,7 +101,8 @@ const UNCACHED_ACL_ENTRIES_MAX: usize = 8;
 /// keyed by memory address: the `TreeState` does not change during a request, and ACLs proposed in a multi live until it ends.
 #[derive(Default)]
 pub struct AclResultCache {
-    long: RefCell<BTreeMap<(usize, i32), bool>>,
+    /// Created on first use, because even an empty map takes time to drop.
+    long: OnceCell<RefCell<BTreeMap<(usize, i32), bool>>>,
     compared: Cell<usize>,
 }
 
@@ -115,7 +116,7 @@ impl AclResultCache {
             self.compared.set(self.compared.get() + acl.len());
             super::permits(config, acl, need, ids)
         };
-        *self.long.borrow_mut().entry((acl.as_ptr() as usize, need)).or_insert_with(compare)
+        *self.long.get_or_init(RefCell::default).borrow_mut().entry((acl.as_ptr() as usize, need)).or_insert_with(compare)
     }
 
     /// Returns the number of entries of long ACLs that were evaluated.

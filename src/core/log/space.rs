@@ -26,7 +26,7 @@ const URGENT_PREPARE_FACTOR: u64 = 32;
 const PADDING_FACTOR: u64 = 8;
 /// A log whose transactions average this size is replayed about as fast as a snapshot is loaded.
 const LARGE_TXN_BYTES: u64 = 4 << 10;
-/// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] allows.
+/// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] and the disk allow.
 const LARGE_TXNS_LOG_FACTOR: u64 = 4;
 /// A snapshot up to this size may be larger than the log that it makes obsolete.
 const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
@@ -285,10 +285,12 @@ impl LogSpace {
         let last_bytes = self.superblock.snapshot.map_or(0, |s| s.bytes);
         let due_bytes = self.config.snapshot_payload_bytes.max(last_bytes);
         let has_large_txns = self.since.payload_bytes / self.since.txns >= LARGE_TXN_BYTES;
+        // The log reaches back to the second newest snapshot.
+        let room_bytes = u64::from(self.config.slots_for_fallback) * self.segment_bytes() / 2;
         let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes).min(self.config.snapshot_payload_bytes.saturating_mul(PADDING_FACTOR));
         let small = last_bytes <= self.config.snapshot_payload_bytes.min(SMALL_SNAPSHOT_BYTES.max(self.since.payload_bytes));
         self.overdue
-            || self.since.payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes) } else { due_bytes }
+            || self.since.payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes.min(room_bytes)) } else { due_bytes }
             || self.since.frame_bytes / PADDING_FACTOR >= due_bytes
             || (small && self.since.txns >= self.config.snapshot_txns)
             || (self.segment_refused && self.available() == 0)

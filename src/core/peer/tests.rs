@@ -59,7 +59,7 @@ fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey) -> (PeerHandshake, Vec<
     (dials, first)
 }
 
-fn shake(
+fn run_handshake(
     me: PeerHello,
     peer: u16,
     own: PeerSecretKey,
@@ -81,10 +81,14 @@ fn session() -> (SessionKeys, SessionKeys) {
 #[test]
 fn two_servers_complete_the_handshake() {
     for secret in [secret(), PeerSecretKey::none()] {
-        assert_eq!(shake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
+        assert_eq!(run_handshake(us(2), 1, secret.clone(), us(1), secret), [Some(Ok(us(1))), Some(Ok(us(2)))]);
     }
     let fresh = PeerHello { has_history: false, cluster: 5, ..us(2) };
-    assert_eq!(shake(fresh, 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(fresh))], "the cluster id is ignored without data");
+    assert_eq!(
+        run_handshake(fresh, 1, secret(), us(1), secret()),
+        [Some(Ok(us(1))), Some(Ok(fresh))],
+        "the cluster id is ignored without data"
+    );
 }
 
 /// Adjacent releases connect until the ensemble switches to a version that only the newer one reads.
@@ -92,17 +96,17 @@ fn two_servers_complete_the_handshake() {
 fn an_older_release_is_accepted_until_the_ensemble_upgrades() {
     let older = |server| PeerHello { reads: 1, ..us(server) };
     let gone_over = |server| PeerHello { uses: 2, ..us(server) };
-    assert_eq!(shake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
+    assert_eq!(run_handshake(older(2), 1, secret(), us(1), secret()), [Some(Ok(us(1))), Some(Ok(older(2)))]);
     assert_eq!(
-        shake(gone_over(2), 1, secret(), us(1), secret()),
+        run_handshake(gone_over(2), 1, secret(), us(1), secret()),
         [Some(Ok(us(1))), Some(Ok(gone_over(2)))],
         "the peer does not know the new version yet"
     );
     let told = Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)));
     let too_old = Some(Err(HandshakeRefusal::TooOld { reads: 1, uses: 2 }));
-    assert_eq!(shake(older(2), 1, secret(), gone_over(1), secret()), [told, too_old]);
+    assert_eq!(run_handshake(older(2), 1, secret(), gone_over(1), secret()), [told, too_old]);
     let too_new = Some(Err(HandshakeRefusal::TooNew { uses: 2, reads: 1 }));
-    assert_eq!(shake(gone_over(2), 1, secret(), older(1), secret()), [told, too_new]);
+    assert_eq!(run_handshake(gone_over(2), 1, secret(), older(1), secret()), [told, too_new]);
 }
 
 #[test]
@@ -111,14 +115,18 @@ fn every_rejection_is_distinct_and_reported_to_the_peer() {
     let stray = PeerHello { cluster: 5, ..us(2) };
     let wrong = PeerSecretKey::new(b"another secret of some length", None);
     let cases = [
-        (shake(us(9), 1, secret(), us(1), secret()), HandshakeRefusal::Unknown(9), RemoteRefusal::Unknown),
-        (shake(us(1), 1, secret(), us(1), secret()), HandshakeRefusal::Mine(1), RemoteRefusal::Mine),
-        (shake(us(3), 1, secret(), us(2), secret()), HandshakeRefusal::NotMe(1), RemoteRefusal::NotMe),
-        (shake(us(1), 2, secret(), us(2), secret()), HandshakeRefusal::Direction(1), RemoteRefusal::Direction),
-        (shake(us(2), 1, wrong, us(1), secret()), HandshakeRefusal::SecretWrong, RemoteRefusal::Secret),
-        (shake(us(2), 1, PeerSecretKey::none(), us(1), secret()), HandshakeRefusal::SecretMissing, RemoteRefusal::Secret),
-        (shake(us(2), 1, secret(), us(1), PeerSecretKey::none()), HandshakeRefusal::SecretUnexpected, RemoteRefusal::Secret),
-        (shake(stray, 1, secret(), us(1), secret()), HandshakeRefusal::Cluster { ours: CLUSTER, theirs: 5 }, RemoteRefusal::Cluster),
+        (run_handshake(us(9), 1, secret(), us(1), secret()), HandshakeRefusal::Unknown(9), RemoteRefusal::Unknown),
+        (run_handshake(us(1), 1, secret(), us(1), secret()), HandshakeRefusal::Mine(1), RemoteRefusal::Mine),
+        (run_handshake(us(3), 1, secret(), us(2), secret()), HandshakeRefusal::NotMe(1), RemoteRefusal::NotMe),
+        (run_handshake(us(1), 2, secret(), us(2), secret()), HandshakeRefusal::Direction(1), RemoteRefusal::Direction),
+        (run_handshake(us(2), 1, wrong, us(1), secret()), HandshakeRefusal::SecretWrong, RemoteRefusal::Secret),
+        (run_handshake(us(2), 1, PeerSecretKey::none(), us(1), secret()), HandshakeRefusal::SecretMissing, RemoteRefusal::Secret),
+        (run_handshake(us(2), 1, secret(), us(1), PeerSecretKey::none()), HandshakeRefusal::SecretUnexpected, RemoteRefusal::Secret),
+        (
+            run_handshake(stray, 1, secret(), us(1), secret()),
+            HandshakeRefusal::Cluster { ours: CLUSTER, theirs: 5 },
+            RemoteRefusal::Cluster,
+        ),
     ];
     for (outcomes, refusal, told) in cases {
         assert_eq!(outcomes, [by_peer(told), Some(Err(refusal))], "{refusal}");

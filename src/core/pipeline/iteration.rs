@@ -81,6 +81,8 @@ pub struct Pipeline {
     commit_window: CommitWindow,
     timeline: BatchTimeline,
     pub(super) next_tick_ms: u64,
+    /// When the log was last maintained, unless an event has changed something since. Iterations that only serve reads then skip it.
+    maintained_ms: Option<u64>,
     /// The applied zxid at the last tick.
     compacted_at: Zxid,
     /// Every core has its view of the tree.
@@ -108,6 +110,7 @@ impl Pipeline {
             commit_window: CommitWindow::default(),
             timeline: BatchTimeline::default(),
             next_tick_ms: 0,
+            maintained_ms: None,
             compacted_at: Zxid::ZERO,
             begun: false,
             stage: ShutdownStage::Running,
@@ -235,13 +238,17 @@ impl Pipeline {
         self.node.flush(now.ms);
         self.drain_effects(now);
         if self.begun {
-            self.maintain_log(now);
+            self.node.set_space_low(self.journal.space_low());
+            if self.maintained_ms.replace(now.ms) != Some(now.ms) {
+                self.maintain_log(now);
+            }
             self.check_integrity(now);
         }
     }
 
     fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
         while let Some(event) = arrivals.next_news() {
+            self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
                     self.integrity.poll.on_peer_up(peer, version);
@@ -358,7 +365,6 @@ impl Pipeline {
             self.journal.tick(now.ms, &mut self.journal_effects);
             self.drain_effects(now);
         }
-        self.node.set_space_low(self.journal.space_low());
         if self.installing.is_some() {
             return;
         }
@@ -394,7 +400,15 @@ impl Pipeline {
     // ---- between the sequencer and the journal
 
     /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
+    #[inline]
     pub(super) fn drain_effects(&mut self, now: ClockReading) {
+        if self.node.has_effects() || !self.journal_effects.is_empty() {
+            self.route_effects(now);
+        }
+    }
+
+    fn route_effects(&mut self, now: ClockReading) {
+        self.maintained_ms = None;
         loop {
             while let Some(effect) = self.node.next_effect() {
                 self.on_sequencer_effect(effect, now);
@@ -491,6 +505,7 @@ impl Pipeline {
 
     /// Reports the completion of a background task.
     pub fn done(&mut self, done: TaskResult, now: ClockReading) {
+        self.maintained_ms = None;
         match done {
             TaskResult::Job(result) => self.journal.background_done(result, now.ms, &mut self.journal_effects),
             TaskResult::SnapshotWritten(result) => {

@@ -328,7 +328,10 @@ impl SoloServer {
                 self.shards[shard].long_reply(read.answer());
             }
             acted |= !self.shards[shard].submits().is_empty();
-            self.shards[shard].check_accounts();
+            // Benchmarks must not measure these checks.
+            if cfg!(debug_assertions) {
+                self.shards[shard].check_accounts();
+            }
         }
         acted
     }

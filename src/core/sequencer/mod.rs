@@ -657,6 +657,10 @@ impl Sequencer {
         self.proposals.drop_spares();
     }
 
+    pub(crate) fn has_effects(&self) -> bool {
+        !self.effects.is_empty()
+    }
+
     pub fn next_effect(&mut self) -> Option<SequencerEffect> {
         self.effects.pop_front()
     }

@@ -7,7 +7,7 @@ use crate::conn_id::ConnId;
 use std::collections::VecDeque;
 
 /// Connections flushed per loop iteration for watch events alone. Each costs about 10 us in the kernel, which delays responses.
-const EVENT_FLUSHES_PER_ITERATION: usize = 200;
+pub(super) const EVENT_FLUSHES_PER_ITERATION: usize = 200;
 /// Sending this many bytes costs as much as flushing one more connection.
 const BYTES_PER_EVENT_FLUSH: usize = 8 << 10;
 
@@ -80,9 +80,9 @@ impl ActionQueue {
         None
     }
 
-    /// Whether the events of one more connection would be sent in this loop iteration.
-    pub fn has_flush_budget(&self) -> bool {
-        self.event_flushes.len() < EVENT_FLUSHES_PER_ITERATION
+    /// Returns the number of connections that wait for a low-priority flush.
+    pub fn event_flushes(&self) -> usize {
+        self.event_flushes.len()
     }
 
     pub fn has_event_flushes(&self) -> bool {

@@ -4,6 +4,7 @@
 //! in memory. Readers take turns within a budget per loop iteration, and running one needlessly is harmless.
 
 use super::Shard;
+use super::actions::EVENT_FLUSHES_PER_ITERATION;
 use super::conn::ClientConn;
 use crate::conn_id::ConnId;
 use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub};
@@ -156,10 +157,10 @@ impl Shard {
 
     /// Runs the ready readers until this iteration's budget is spent.
     pub(super) fn run_readers(&mut self) {
-        let mut work = 0;
-        // Output that waits for a later iteration's flush would leave the cache, and need a buffer of its own.
+        // Output beyond one iteration's flushes would leave the cache before it is sent, and need more buffers.
+        let (mut work, flushes_max) = (0, self.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION);
         while work < TURN_WORK_MAX
-            && self.actions.has_flush_budget()
+            && self.actions.event_flushes() < flushes_max
             && let Some(reader) = self.readers.ready.pop()
         {
             work += self.run_reader(reader);

@@ -44,6 +44,10 @@ impl Shard {
             let used = self.execute(conn, input.waiting());
             input.advance(used);
             conn.input = input;
+            // A connection that waits for its client must not keep others from staging their writes.
+            if !conn.waits {
+                self.submits.unstage(conn.id);
+            }
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {

@@ -167,3 +167,31 @@ impl CompletionQueue {
         assert!(self.resumable.is_empty(), "a connection was not resumed after its response");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handoff::message::next_record;
+
+    #[test]
+    fn a_large_write_is_copied_in_steps_and_keeps_its_place() {
+        let conn = |slot| ClientConn::new(ConnId::new(slot, 0), ([127, 0, 0, 1], 1).into(), [0; 16], 0);
+        let (mut queue, mut writer, closed) = (SubmitQueue::default(), conn(0), conn(1));
+        let body: Vec<u8> = (0..STAGED_BYTES_MIN + 5).map(|at| (at % 251) as u8).collect();
+        assert!(queue.stage(&closed, &vec![0; body.len()]) && !queue.stage(&writer, &body));
+        queue.unstage(closed.id);
+        assert_eq!(std::iter::repeat_with(|| queue.stage(&writer, &body)).take_while(|has_copied| *has_copied).count(), 5);
+        queue.push(ToSequencer::Touch { session: 1 });
+        queue.push_request(&mut writer, opcode::SET_DATA, &body);
+        queue.push(ToSequencer::Touch { session: 2 });
+        assert!(queue.is_full() && !queue.has_staged(&writer, &body));
+        let buffers = [(); 3].map(|()| std::mem::take(queue.records()));
+        let [before, ToSequencer::Submit(write), after] =
+            buffers.each_ref().map(|buffer| ToSequencer::decode(next_record(buffer).unwrap().0))
+        else {
+            panic!("the write is not the second record");
+        };
+        assert_eq!([before, after], [1, 2].map(|session| ToSequencer::Touch { session }));
+        assert!(write.body == body && write.ids == Some(writer.ids.encoded()) && !queue.is_full());
+    }
+}

@@ -8,7 +8,7 @@
 //! large    header   address   words      the payload is a separate allocation (always so from 4 KiB)
 //! free     EMPTY    next free slot in its chunk
 //! ```
-//! This module contains all `unsafe` code of the tree. Its soundness rests on three rules; the first two are checked on every access:
+//! All `unsafe` code of the tree is here and in `memory`. Its soundness rests on three rules; the first two are checked on every access:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload or
@@ -369,6 +369,7 @@ impl Heap {
                     let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
+                    self.mem().prefetch(HeapHandle(handle.0 + 2 * stride as u64), (stride / LINE_WORDS + 1).min(5));
                     return handle;
                 }
                 chunk.listed = false;

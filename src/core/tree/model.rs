@@ -422,6 +422,23 @@ proptest! {
         }
         model.assert_equals(&state);
     }
+
+    #[test]
+    fn a_batch_is_settled_when_it_is_published(intents in prop::collection::vec(model_request(), 1..150), batch_txns in 2..60usize) {
+        let (mut model, mut state) = (TreeModel::new(), TreeState::new(true));
+        for intents in intents.chunks(batch_txns) {
+            // Repeating a request makes runs of sequential creates.
+            for intent in intents.iter().flat_map(|intent| [intent, intent]) {
+                let Some((op, results, _)) = model.prepare(intent) else { continue };
+                let (batch, mut applied) = (batch_of(model.zxid, &op), ApplyOutput::default());
+                batch.txns().for_each(|txn| state.apply_unsettled(txn, &mut applied, ApplyOptions { results: true, paths: true }));
+                prop_assert_eq!(applied.results, results);
+            }
+            let view = state.publish();
+            prop_assert_eq!(view.digest(), Some(view.compute_digest()));
+            model.assert_equals(&state);
+        }
+    }
 }
 
 proptest! {

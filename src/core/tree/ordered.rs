@@ -588,6 +588,20 @@ mod tests {
     }
 
     #[test]
+    fn a_set_built_from_sorted_keys_can_be_searched_and_changed() {
+        for count in [0, 1, 9, 100, 5000] {
+            let keys: std::collections::BTreeSet<Vec<u8>> = (1..=count).map(key).collect();
+            let mut heap = Heap::new();
+            let mut set = HeapBTree::of_sorted(&mut heap, keys.iter().step_by(2).map(Vec::as_slice));
+            assert!(keys.iter().enumerate().all(|(at, key)| set.get(heap.mem(), key).is_some() == (at % 2 == 0)));
+            keys.iter().skip(1).step_by(2).for_each(|key| set.insert(&mut heap, key, 0));
+            assert!(set.iter(heap.mem()).map(|(key, _)| key).eq(&keys));
+            set.remove(&mut heap, &keys);
+            assert_eq!(heap.used_bytes(), 0);
+        }
+    }
+
+    #[test]
     fn height_and_memory_are_in_proportion_for_keys_of_any_length() {
         const KEYS: usize = 2000;
         for (bytes, stride) in [60, 120, 254, 255, 5000].into_iter().flat_map(|bytes| [1, KEYS - 1, 777].map(|stride| (bytes, stride))) {

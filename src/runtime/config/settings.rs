@@ -111,7 +111,7 @@ pub static SETTINGS: &[Setting] = &[
     text_setting(
         "threads.pipeline",
         "",
-        "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards, or if `client.frame_bytes_max` exceeds 16 MiB.",
+        "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards, or if `client.frame_bytes_max` exceeds 16 MiB and `threads.pinning` lists no cores.",
         "\"auto\", \"shared\" or \"dedicated\"",
         |c, text| parse_placement(text).map(|placement| c.threads.pipeline = placement).is_some(),
         |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),

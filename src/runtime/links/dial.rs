@@ -1,7 +1,7 @@
 //! Dials one peer, again after each lost link, and rotates through its addresses on failure. Retries indefinitely with a backoff of up to
 //! 250 ms; a link that closes immediately counts as a failure. An incoming connection from the peer cuts the backoff short.
 
-use super::handshake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::handshake::{DeadlineSocket, LinkFailure, nonce, run_handshake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource, PeerAddress};
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
 use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake, RemoteRefusal};
@@ -111,7 +111,8 @@ fn attempt(
     let mut handshake = PeerHandshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::dial);
     let timeout = shared.handshake_timeout();
-    let outcome = shake(DeadlineSocket::new(&stream, timeout)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first);
+    let outcome =
+        run_handshake(DeadlineSocket::new(&stream, timeout)?, &credentials, tls.as_mut(), [peer].into_iter(), &mut handshake, first);
     if matches!(outcome, Err(LinkFailure::Late)) {
         shared.set_handshake_timeout(2 * timeout);
     }

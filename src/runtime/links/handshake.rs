@@ -69,7 +69,7 @@ impl Write for DeadlineSocket<'_> {
 }
 
 /// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's initial output.
-pub fn shake<'a>(
+pub fn run_handshake<'a>(
     mut socket: DeadlineSocket<'_>,
     credentials: &PeerCredentials,
     channel: Option<&mut PeerTlsSession>,

@@ -4,7 +4,7 @@
 //! handshake takes milliseconds, so slow connections cannot lock peers out. [`super::LinkFailureThrottle`] rate limits all failure messages.
 
 use super::dial::DiallerEvent;
-use super::handshake::{DeadlineSocket, LinkFailure, nonce, shake};
+use super::handshake::{DeadlineSocket, LinkFailure, nonce, run_handshake};
 use super::{ConnectorState, LinkFailureKind, LinkFailureSource};
 use crate::os::listener::TcpListenSocket;
 use falconer_auth::tls::{PeerTlsConfig, PeerTlsSession};
@@ -160,7 +160,7 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
     handshake.accept_from_unreachable(shared.unreachable().iter().copied().collect());
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::listen);
     let result = DeadlineSocket::new(stream, shared.handshake_timeout())
-        .and_then(|socket| shake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new()));
+        .and_then(|socket| run_handshake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new()));
     let failure = match result {
         Ok(established) => return Some((established, tls)),
         Err(failure) => failure,

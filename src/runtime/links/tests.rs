@@ -67,10 +67,10 @@ impl Server {
 /// Returns true if a message sent on `a` arrives on `b` and passes verification.
 fn belong_together(a: &mut PeerLink, b: &mut PeerLink) -> bool {
     let mac = a.keys.send.seal(&[b"hello"]);
-    let printed = a.tls.as_mut().map_or(mac.to_vec(), |tls| tls.seal([b"hidden", &mac[..]].into_iter()));
+    let sent = a.tls.as_mut().map_or(mac.to_vec(), |tls| tls.seal([b"hidden", &mac[..]].into_iter()));
     let (mut from, mut to) = (TcpStream::from(a.socket.try_clone().unwrap()), TcpStream::from(b.socket.try_clone().unwrap()));
-    from.write_all(&printed).unwrap();
-    let (mut heard, mut text) = (vec![0; printed.len()], Vec::new());
+    from.write_all(&sent).unwrap();
+    let (mut heard, mut text) = (vec![0; sent.len()], Vec::new());
     to.read_exact(&mut heard).unwrap();
     match &mut b.tls {
         None => b.keys.receive.verify(&[b"hello"], &heard.try_into().unwrap()),
@@ -79,7 +79,7 @@ fn belong_together(a: &mut PeerLink, b: &mut PeerLink) -> bool {
                 text.extend_from_slice(part);
                 Ok(())
             });
-            opened.is_ok() && text == [b"hidden", &mac[..]].concat() && !printed.windows(6).any(|part| part == b"hidden")
+            opened.is_ok() && text == [b"hidden", &mac[..]].concat() && !sent.windows(6).any(|part| part == b"hidden")
         }
     }
 }

@@ -13,7 +13,7 @@ use falconer_core::peer::ReceiveBuffers;
 use falconer_wire::aligned::AlignedBuf;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvAncillaryBuffer, RecvFlags, SendAncillaryBuffer, SendFlags, SocketFlags};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -299,9 +299,9 @@ impl Epoll {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        let mut has_events = std::mem::take(&mut self.ready_events);
-        has_events.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
-        self.ready_events = has_events;
+        let mut ready = std::mem::take(&mut self.ready_events);
+        ready.drain(..).for_each(|event| self.on_readiness(event.data.u64(), event.flags));
+        self.ready_events = ready;
         Ok(())
     }
 
@@ -364,7 +364,7 @@ impl EpollSocket {
     /// Continues the pending send, if there is one and the socket is writable.
     fn continue_send(&mut self) -> Option<IoEvent> {
         let sending = self.sending.as_mut().filter(|_| self.writable)?;
-        let errno = match retry_on_eintr(|| sending.send_more(self.fd)) {
+        let errno = match retry_on_intr(|| sending.send_more(self.fd)) {
             Ok(true) => 0,
             Ok(false) | Err(Errno::AGAIN) => {
                 self.writable = false;
@@ -380,14 +380,14 @@ impl EpollSocket {
         let (result, room) = match self.receiving.as_mut()? {
             EpollReceive::Stream => {
                 let room = memory.len();
-                (retry_on_eintr(|| rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT).map(|(bytes, _)| bytes)), room)
+                (retry_on_intr(|| rustix::net::recv(borrow(self.fd), &mut *memory, RecvFlags::DONTWAIT).map(|(bytes, _)| bytes)), room)
             }
             EpollReceive::Room(room) => {
                 let mut parts = room.parts_mut().map(IoSliceMut::new);
                 let bytes = parts.iter().map(|part| part.len()).sum();
                 let mut none = RecvAncillaryBuffer::default();
                 let receive = || rustix::net::recvmsg(borrow(self.fd), &mut parts, &mut none, RecvFlags::DONTWAIT);
-                (retry_on_eintr(receive).map(|message| message.bytes), bytes)
+                (retry_on_intr(receive).map(|message| message.bytes), bytes)
             }
         };
         // A short read has drained the socket, so wait for the next edge. After a hang-up there is none: read on until end of stream.
@@ -404,16 +404,6 @@ impl EpollSocket {
                 let errno = result.err().map_or(0, Errno::raw_os_error);
                 self.receiving.take().map(|receiving| receiving.ended(self.token, result.unwrap_or(0), errno))
             }
-        }
-    }
-}
-
-/// Retries `call` on EINTR.
-fn retry_on_eintr<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
-    loop {
-        match call() {
-            Err(Errno::INTR) => {}
-            result => return result,
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Full-disk tests: deletes can still be logged, growth is rejected, and the log recovers automatically once space is available.
 
+use crate::log::snapshot::SnapshotPointer;
 use crate::log::space::{LogConfig, LogSpace};
 use crate::log::{JournalEffect, LogJob};
 use crate::testing::disk::{DiskFault, SimDisk};
-use crate::testing::log_model::{CONFIG, LogModel, LogTestServer, start};
+use crate::testing::log_model::{CONFIG, LogModel, LogTestServer, batch_of, start};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 
@@ -67,4 +68,26 @@ fn a_log_without_a_free_slot_prepares_one_in_larger_steps() {
         to
     };
     assert!(first_step(1) == 4096 && first_step(0) > 4 * 4096);
+}
+
+#[test]
+fn large_transactions_space_snapshots_further_apart() {
+    let log_kib = |snapshot_kib: u64, txn_bytes: usize, slots_for_fallback: u32| {
+        let mut found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
+        found.superblock.snapshot = Some(SnapshotPointer { position: LogPosition::default(), bytes: snapshot_kib << 10, digest: 0 });
+        let mut space = LogSpace::new(
+            &found,
+            LogConfig { snapshot_payload_bytes: 100 << 10, snapshot_txns: u64::MAX, slots_for_fallback, ..CONFIG },
+            1,
+        );
+        let batch = batch_of(LogPosition::default(), Zxid::new(1, 1), &vec![txn_bytes; 10_000 / txn_bytes]);
+        let mut bytes = 0;
+        while !space.wants_snapshot(0) {
+            space.count(batch.header(), batch.frame().len() as u64);
+            bytes += batch.bytes().len();
+        }
+        (bytes >> 10) / 100 * 100
+    };
+    assert_eq!([log_kib(100, 1000, 99), log_kib(100, 5000, 99), log_kib(10, 5000, 99)], [100, 400, 100]);
+    assert_eq!([log_kib(500, 5000, 99), log_kib(2000, 5000, 99), log_kib(100, 5000, 0)], [800, 2000, 100]);
 }

@@ -89,3 +89,20 @@ fn the_watch_limits_apply() {
     let consumer = server.session(0);
     assert_eq!(request(&mut server, consumer, start("/", FeedStart::Now, 0)), (Code::SYSTEM_ERROR, vec![]));
 }
+
+#[test]
+fn watchers_that_wait_for_a_flush_do_not_hold_up_consumers() {
+    let mut server = SoloServer::new();
+    let [consumer, writer] = [server.session(0), server.session(1)];
+    server.call(writer, &create("/a"));
+    request(&mut server, consumer, start("/a", FeedStart::Now, 0));
+    for _ in 0..250 {
+        let watcher = server.session(0);
+        server.call(watcher, &get("/a", true));
+    }
+    server.send(writer, 1, &set("/a", -1));
+    server.prepare();
+    server.commit();
+    server.shards[0].resume();
+    assert!(server.shards[0].conns().any(|conn| conn.id == consumer.conn && conn.unsent() > 0));
+}

@@ -1,6 +1,7 @@
 //! Tests of server-wide limits on outstanding requests and connections. Per-shard limits are tested in `bounds`.
 
 use super::*;
+use crate::shard::bounds::ShardLimits;
 
 #[test]
 fn the_outstanding_limit_pauses_connections_with_pending_requests() {
@@ -43,4 +44,27 @@ fn connections_are_limited_per_address_and_in_total() {
     let strict = ShardConfig { loopback_exempt: false, ..shard_config };
     let mut server = SoloServer::with(ScenarioSetup { shard_config: strict, ..ScenarioSetup::default() });
     assert!(server.shards[0].accept("127.0.0.1:1".parse().unwrap(), ConnectionCounts { from_address: 2, total: 2 }, [0; 16]).is_none());
+}
+
+#[test]
+fn a_client_that_does_not_read_holds_up_no_other_large_write() {
+    let bounds = ShardLimits { frame_bytes_max: 8 << 20, output_bytes_max: 20, ..ShardLimits::default() };
+    let mut server =
+        SoloServer::with(ScenarioSetup { shard_config: ShardConfig { bounds, ..ShardConfig::default() }, ..Default::default() });
+    let [stalled, other] = [server.session(0), server.session(0)];
+    server.call(stalled, &create("/a"));
+    server.listen(stalled, false);
+    let data = vec![7; 7 << 20];
+    let large = Request::SetData { path: "/a".into(), data: Some(&data), version: -1 };
+    // The response to the first write fills the output while the second is being staged.
+    server.send(stalled, 1, &set("/a", -1));
+    server.send(stalled, 2, &large);
+    server.send(other, 1, &large);
+    let version_after = |server: &mut SoloServer| {
+        (0..30).for_each(|_| server.wait(10));
+        server.shards[0].state().find("/a").unwrap().version()
+    };
+    assert_eq!(version_after(&mut server), 2);
+    server.listen(stalled, true);
+    assert_eq!(version_after(&mut server), 3);
 }

@@ -183,3 +183,64 @@ fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult
     state.after_stat_change(handle, HashedPath::of(path));
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::snapshot::{NodeRecord, SnapshotLoader, encode_end, encode_head};
+
+    /// Slot, parent slot, name, child creations and ACL version.
+    type TestNode<'a> = (u32, u32, &'a str, u32, i32);
+
+    /// Loads these nodes, followed by the system nodes.
+    fn load(nodes: &[TestNode<'_>]) -> LoadResult<TreeState> {
+        let system = [(3, 1, "config", 0, 0), (2, 1, "quota", 0, 0), (1, 0, "zookeeper", 0, 0), (0, 0, "", 0, 0)];
+        let (mut records, zxid) = (Vec::new(), Zxid::ZERO);
+        encode_head(&mut records, zxid);
+        for &(slot, parent, name, creates, aversion) in nodes.iter().chain(&system) {
+            let (czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, acl, data) =
+                (zxid, zxid, zxid, 0, 0, 0, 0, 0, Some(&b"data"[..]));
+            NodeRecord { slot, parent, czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, acl, name, data }
+                .encode(&mut records);
+        }
+        encode_end(&mut records, (nodes.len() + system.len()) as u64, 0, None);
+        let mut loader = SnapshotLoader::new(true);
+        loader.push(&records);
+        let state = loader.finish_with(|jobs| jobs.into_iter().rev().for_each(|job| job())).map_err(|error| error.what)?;
+        assert_eq!(state.scrub(), Ok(()));
+        Ok(state)
+    }
+
+    #[test]
+    fn a_parent_need_not_precede_its_children_or_count_them() {
+        let state = load(&[(30, 20, "c", 0, 0), (20, 10, "b", 0, 7), (10, 0, "a", 5, 0), (40, 20, "d", 0, 1)]).unwrap();
+        let parent = state.find("/a/b").unwrap();
+        assert_eq!((parent.aversion(), parent.children().collect::<Vec<_>>()), (7, vec!["c", "d"]));
+        assert_eq!(
+            ["/", "/a"].map(|path| state.find(path).map(|node| (node.descendants(), node.subtree_bytes()))),
+            [Some((7, 32)), Some((3, 16))]
+        );
+    }
+
+    #[test]
+    fn a_large_index_finds_every_node() {
+        let names: Vec<String> = (0..20_000).map(|number| number.to_string()).collect();
+        let nodes: Vec<TestNode<'_>> =
+            (10..).zip(&names).map(|(slot, name)| (slot, if slot < 50 { 0 } else { 10 + slot % 40 }, &**name, 0, 0)).collect();
+        assert_eq!(load(&nodes).unwrap().node_count(), 20_004);
+    }
+
+    #[test]
+    fn nodes_that_are_not_a_tree_are_rejected() {
+        for (nodes, error) in [
+            (&[(10, 11, "orphan", 0, 0)][..], NOT_CONNECTED),
+            (&[(10, 11, "a", 1, 0), (11, 10, "b", 0, 0), (12, 11, "c", 0, 0)], NOT_CONNECTED),
+            (&[(10, 0, "a", 1, 0), (10, 0, "b", 1, 0)], SAME_SLOT),
+            (&[(10, 0, "a", 0, 0), (10, 0, "b", 0, 0), (11, 10, "c", 0, 0)], SAME_SLOT),
+            (&[(0, 0, "", 0, 0)], SAME_SLOT),
+            (&[(10, 0, "a", 0, 0), (11, 0, "a", 0, 0)], "two nodes have the same path"),
+        ] {
+            assert_eq!(load(nodes).err(), Some(error), "{nodes:?}");
+        }
+    }
+}

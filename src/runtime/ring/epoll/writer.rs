@@ -3,10 +3,10 @@
 //! A write is reported complete once its bytes are on stable storage and its frame is released. Dropping the writer finishes the queued
 //! writes and joins the thread.
 
-use super::{WriteCompletion, WriteTarget, borrow, retry_on_eintr};
+use super::{WriteCompletion, WriteTarget, borrow};
 use crate::os::sys::{self, Waker};
 use falconer_core::log::LogWriteBuffer;
-use rustix::io::ReadWriteFlags;
+use rustix::io::{ReadWriteFlags, retry_on_intr};
 use std::io::{self, IoSlice};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -73,10 +73,10 @@ fn write(target: WriteTarget, frame: &LogWriteBuffer) -> Result<usize, i32> {
     let flags = if target.dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
     let bytes: Vec<IoSlice<'_>> = frame.parts().into_iter().map(IoSlice::new).collect();
     let file = borrow(target.file);
-    let written = match retry_on_eintr(|| rustix::io::pwritev2(file, &bytes, target.offset, flags)) {
+    let written = match retry_on_intr(|| rustix::io::pwritev2(file, &bytes, target.offset, flags)) {
         // Emulators and sandboxes may lack this call or its flag.
-        Err(rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => retry_on_eintr(|| rustix::io::pwritev(file, &bytes, target.offset))
-            .and_then(|count| retry_on_eintr(|| rustix::fs::fdatasync(file)).map(|()| count)),
+        Err(rustix::io::Errno::NOSYS | rustix::io::Errno::OPNOTSUPP) => retry_on_intr(|| rustix::io::pwritev(file, &bytes, target.offset))
+            .and_then(|count| retry_on_intr(|| rustix::fs::fdatasync(file)).map(|()| count)),
         written => written,
     };
     written.map_err(|errno| errno.raw_os_error())
