@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    fn slowness(&self, server: u16) -> u64 {
+    pub(super) fn slowness(&self, server: u16) -> u64 {
         let machine = &self.machines[&server];
         if machine.slow_until_us > self.now_us { machine.slow_factor } else { 1 }
     }

@@ -17,8 +17,9 @@ pub(super) struct SlowProgress {
     next_check_ms: u64,
     committed: Zxid,
     committed_ms: u64,
-    /// Number of epochs that have committed anything.
+    /// Number of epochs that have committed anything, except those in which a fast disk took over from a slow one.
     epochs: usize,
+    has_slow_leader: bool,
 }
 
 impl World {
@@ -90,16 +91,20 @@ impl World {
         2 * self.net.transfer_us(bytes.sum(), self.now_us) / 1000
     }
 
-    /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash (L7), and expires sessions in time (G4).
+    /// Asserts that a slow ensemble keeps committing, changes its leader only after a crash or for a faster disk (L7), and expires sessions in time (G4).
     pub(super) fn check_slow_progress(&mut self) {
         let (now_ms, committed) = (self.now_ms(), self.invariants.last_committed());
         if !self.plan.has_sustained_slowness() || now_ms < self.slow_progress.next_check_ms {
             return;
         }
+        let has_slow_leader = self.fault_target(0).is_none_or(|leader| self.slowness(leader) > 1);
         let progress = &mut self.slow_progress;
         progress.next_check_ms = now_ms + CHECK_EVERY_MS;
         if committed > progress.committed {
-            progress.epochs += usize::from(committed.epoch() > progress.committed.epoch());
+            if committed.epoch() > progress.committed.epoch() {
+                let is_faster = std::mem::replace(&mut progress.has_slow_leader, has_slow_leader) && !has_slow_leader;
+                progress.epochs += usize::from(!is_faster);
+            }
             (progress.committed, progress.committed_ms) = (committed, now_ms);
         }
         let (epochs, idle_ms) = (progress.epochs, now_ms - progress.committed_ms);

@@ -147,10 +147,13 @@ fn a_leaders_slow_disk_does_not_stop_the_ensemble() {
 /// A leader whose disk stays slow steps down, and the ensemble continues after one election.
 #[test]
 fn a_leader_whose_disk_lags_hands_over() {
-    let before = slow_leader(5, 1, 1, 1000);
-    let after = slow_leader(5, 20_000, 4000, 4500);
-    assert!(after.epochs > before.epochs, "{before:?} {after:?}");
-    assert!(after.batches > 2 * before.batches, "{before:?} {after:?}");
+    let (mut batches_before, mut batches_after) = (0, 0);
+    for seed in 5..9 {
+        let (before, after) = (slow_leader(seed, 1, 1, 1000), slow_leader(seed, 20_000, 4000, 4500));
+        assert!(after.epochs > before.epochs, "{before:?} {after:?}");
+        (batches_before, batches_after) = (batches_before + before.batches, batches_after + after.batches);
+    }
+    assert!(batches_after > 2 * batches_before, "{batches_before} batches before the fault, and {batches_after} in all");
 }
 
 /// A graceful stop of a leader or a follower leaves no committed request without a response.
