@@ -50,9 +50,10 @@ def test_large_writes_of_several_clients_keep_their_order_and_outlast_a_dropped_
     results = []
     for number, (client, data) in enumerate(zip(clients, values, strict=True)):
         path = f"/large-{number}"
-        results.append([client.create_async(path, b"first"), client.set_async(path, data), client.get_async(path), client.set_async(path, b"")])
+        client.create_async(path, b"first")
+        results.append([client.set_async(path, data), client.get_async(path), client.set_async(path, b"")])
     dropped._connection._socket.shutdown(socket.SHUT_RDWR)
-    for (_, large, read, last), data in zip(results, values, strict=True):
+    for (large, read, last), data in zip(results, values, strict=True):
         assert (large.get(30).version, read.get(30)[0] == data, last.get(30).version) == (1, True, 2)
     assert clients[0].set("/large-0", values[1]).dataLength == len(values[1])
     for client in (*clients, dropped):
