@@ -252,6 +252,8 @@ def test_one_survivor_of_three_begins_a_new_ensemble(crew):
     reconfig(client, joining=crew.spec(2, 3))
     client.retry(client.ensure_path, "/kept")
     end(client)
+    # Servers 1 and 3 are a quorum, so server 2 may not have received any data yet.
+    until("server 2 follows", lambda: servers.mode(crew.members[2]) == "follower")
     for server in crew.members.values():
         server.kill()
     new = first.home / "new"
