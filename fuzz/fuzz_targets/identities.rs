@@ -134,7 +134,7 @@ fuzz_target!(|data: &[u8]| {
             let users = SaslUsers(vec![("bob".into(), "bobsecret".into())]);
             assert_eq!(DigestChallenge::new(&[7; 24]).check(&users, data), None);
         }
-        4 => assert!(LINKS.listen().shake_hands(&mut FixedStream(data)).is_err()),
+        4 => assert!(LINKS.listen().complete_handshake(&mut FixedStream(data)).is_err()),
         5 => principal(&String::from_utf8_lossy(data)),
         6 => rules(&String::from_utf8_lossy(data)),
         7 => {
