@@ -107,9 +107,7 @@ impl HeapRegion {
         // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
-}
 
-impl HeapRegion {
     /// Populates or releases the memory of one accessible chunk. Errors are ignored because the chunk stays usable.
     ///
     /// # Safety
