@@ -550,3 +550,6 @@ mod in_sim_world {
 mod in_survey {
     use falconer::survey::{Manner, Survey, ask_others, complete, four_letters, listed_address, survey};
 }
+
+// A field cannot have an alias, so it keeps its name.
+const _: fn(u16) -> falconer::zab::message::Message<'static> = |heir| falconer::zab::message::Message::StepDown { heir };

@@ -236,7 +236,7 @@ impl FaultyPeer<'_, '_> {
             17 if self.one_in(2) => PeerMessage::Counts { epoch },
             17 if self.one_in(2) => PeerMessage::Feeds { epoch, on: granted },
             17 => PeerMessage::FedBy { epoch, source: self.below(5) as u16, member, incarnation: 1 },
-            _ if self.one_in(2) => PeerMessage::StepDown { successor: self.below(4) as u16 },
+            _ if self.one_in(2) => PeerMessage::StepDown { heir: self.below(4) as u16 },
             // A malformed request.
             _ => PeerMessage::Forward { epoch, boot: 1, shard: u16::MAX, submit: &[1; 50][..self.below(50)] },
         }

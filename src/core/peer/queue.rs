@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_heartbeat_overtakes_a_partly_sent_message_but_no_ordered_one() {
         let (mut queue, mut receiver) = (SendQueue::new(version::LINK_EXTENSIONS), Reassembly::default());
-        let (large, small, ordered) = (bulk(300_000), bulk(10), EncodedPeerMessage::new(&PeerMessage::StepDown { successor: 0 }));
+        let (large, small, ordered) = (bulk(300_000), bulk(10), EncodedPeerMessage::new(&PeerMessage::StepDown { heir: 0 }));
         queue.push(large.clone());
         assert!(send(&mut queue, &mut receiver).is_empty());
         [&small, &heartbeat(1), &ordered, &bulk(11), &heartbeat(2)].into_iter().for_each(|message| queue.push(message.clone()));

@@ -145,9 +145,9 @@ pub enum PeerMessage<'a> {
         after: Zxid,
         code: ForwardResponseCode,
     },
-    /// The leader steps down. `successor` has the whole log and campaigns first; 0 for any server, and 65535 for server 0.
+    /// The leader steps down. Its successor, `heir`, has the whole log and campaigns first; 0 for any server, and 65535 for server 0.
     StepDown {
-        successor: u16,
+        heir: u16,
     },
     /// The sender has persisted its admission and counts towards quorums.
     Counts {
@@ -520,7 +520,7 @@ impl<'a> PeerMessage<'a> {
                 w.u8(kind);
                 w.u32(value as u32);
             }
-            PeerMessage::StepDown { successor } => {
+            PeerMessage::StepDown { heir: successor } => {
                 w.u8(STEP_DOWN);
                 w.u16(*successor);
             }
@@ -663,7 +663,7 @@ fn decode_fields<'a>(r: &mut PeerMessageReader<'a>) -> Result<PeerMessage<'a>, P
             };
             PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code }
         }
-        STEP_DOWN => PeerMessage::StepDown { successor: r.u16()? },
+        STEP_DOWN => PeerMessage::StepDown { heir: r.u16()? },
         COUNTS => PeerMessage::Counts { epoch: r.u32()? },
         SEEN => {
             let count = r.count(26)?;

@@ -37,7 +37,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
         PeerMessage::Touch { epoch: 5, round: 4, sessions: vec![-1, 1 << 57] },
         PeerMessage::Forward { epoch: 5, boot: 2, shard: 1, submit: b"raw" },
         PeerMessage::Answer { epoch: 5, boot: 9, shard: 1, conn: 2, sequence: 3, after: Zxid(4), code: refused },
-        PeerMessage::StepDown { successor: 3 },
+        PeerMessage::StepDown { heir: 3 },
         PeerMessage::Counts { epoch: 5 },
         PeerMessage::Seen {
             disks: vec![
@@ -180,7 +180,7 @@ impl MessageFields {
                 let (conn, after) = (chain as u64, Zxid(cluster as u64));
                 PeerMessage::Answer { epoch, boot: b as u32, shard: c as u16, conn, sequence: d as u32, after, code }
             }
-            14 => PeerMessage::StepDown { successor: a as u16 },
+            14 => PeerMessage::StepDown { heir: a as u16 },
             15 => PeerMessage::Counts { epoch },
             16 => PeerMessage::Seen {
                 disks: bytes

@@ -414,7 +414,7 @@ impl Zab {
             PeerMessage::Feeds { epoch, on } => self.on_relay_offer(peer, epoch, on),
             PeerMessage::FedBy { epoch, source, member, incarnation } => self.on_observer_relayed(peer, epoch, source, member, incarnation),
             PeerMessage::Seen { disks } => self.on_watermarks(peer, &disks),
-            PeerMessage::StepDown { successor } if self.follows(peer) => self.on_step_down(decode_optional_id(successor)),
+            PeerMessage::StepDown { heir: successor } if self.follows(peer) => self.on_step_down(decode_optional_id(successor)),
             PeerMessage::StepDown { .. } => {}
             PeerMessage::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
             PeerMessage::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
@@ -608,7 +608,7 @@ impl Zab {
         match old {
             // Include followers that have not seen the last renewal yet.
             ZabRole::Leader(_) | ZabRole::Candidate(CandidateState { renews: Some(_), .. }) => {
-                self.outbox.broadcast(&PeerMessage::StepDown { successor: encode_optional_id(successor) }, |_| true);
+                self.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(successor) }, |_| true);
                 self.outbox.push(ZabEffect::Change(RoleChange::Lost));
             }
             ZabRole::Follower(_) => {
