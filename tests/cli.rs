@@ -56,7 +56,7 @@ impl Server {
 }
 
 #[test]
-fn the_first_minute() {
+fn basic_client_commands_work() {
     let server = Server::start();
     server.prints("create /app one", "/app\n");
     server.prints("get /app", "one");
@@ -94,7 +94,7 @@ fn the_first_minute() {
 }
 
 #[test]
-fn a_list_of_servers_and_a_chroot() {
+fn the_server_option_takes_a_list_and_a_chroot() {
     let server = Server::start();
     server.prints("create /root", "/root\n");
     let under = Server { address: format!("127.0.0.1:1,{}/root", server.address), _running: None };
@@ -107,7 +107,7 @@ fn a_list_of_servers_and_a_chroot() {
 }
 
 #[test]
-fn a_missing_root_is_named() {
+fn a_missing_chroot_is_named_in_the_error() {
     let server = Server::start();
     let under = Server { address: format!("{}/nowhere", server.address), _running: None };
     under.fails("ls /", "the chroot in --server does not exist: /nowhere");
@@ -122,7 +122,7 @@ fn usage_errors_omit_options_from_the_environment() {
 }
 
 #[test]
-fn the_program_checks_and_exits() {
+fn config_checks_and_usage_errors_set_the_exit_code() {
     let dir = TempDir::new().unwrap();
     let run = |arguments: &[&str]| {
         let output = Command::new(env!("CARGO_BIN_EXE_falconer")).args(arguments).current_dir(dir.path()).output().unwrap();
@@ -172,7 +172,7 @@ fn an_invalid_ensemble_is_rejected_before_it_starts() {
 }
 
 #[test]
-fn the_doctor_times_the_disk_and_leaves_it_as_it_was() {
+fn doctor_measures_the_disk_and_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let doctor = |path: &str, more: &[&str]| {
         let command = ["doctor", "--seconds", "1", "--data-dir", path];
@@ -227,7 +227,7 @@ fn recover_names_the_corruption_and_the_loss() {
 
 /// Imports files that tests/interop/capture_files.py captured from ZooKeeper.
 #[test]
-fn an_import_says_what_the_guide_shows() {
+fn import_output_matches_the_guide() {
     let guide = include_str!("../docs/operating/migrate-by-import.md");
     let (options, rest) = guide.split_once("$ falconer import").unwrap().1.split_once('\n').unwrap();
     let want: String =

@@ -68,7 +68,7 @@ fn every_trap_has_its_row_and_every_test_exists() {
 }
 
 #[test]
-fn a_test_that_does_not_exist_is_noticed() {
+fn a_reference_to_a_missing_test_is_detected() {
     let files = files(&text("docs/reference/compatibility.md"));
     let column = "data `test_the_stat_of_a_new_node`, `no_such_test`, traps `nor_this`, `missing` in src/core/acl/mod.rs";
     assert_eq!(missing(column, &files), ["`no_such_test`", "traps `nor_this`", "`missing` in src/core/acl/mod.rs"]);
@@ -76,7 +76,7 @@ fn a_test_that_does_not_exist_is_noticed() {
 
 /// Every trap number that a source comment cites has a row.
 #[test]
-fn numbers_in_the_code_have_a_row() {
+fn every_trap_cited_in_the_code_has_a_row() {
     fn visit(dir: &Path, found: &mut Vec<String>) {
         for entry in fs::read_dir(dir).expect("a folder").flatten().map(|entry| entry.path()) {
             if entry.is_dir() {

@@ -36,7 +36,7 @@ fn zoo(text: &str) -> Config {
 }
 
 #[test]
-fn without_a_file() {
+fn defaults_apply_without_a_file() {
     let config = Config::default();
     assert_eq!(config.client_address().to_string(), "127.0.0.1:2181");
     assert_eq!((config.data.dir.as_path(), config.data.log_dir.as_path()), (Path::new("./falconer-data"), Path::new("./falconer-data")));
@@ -235,7 +235,7 @@ fn every_key_of_zookeeper_is_known() {
 }
 
 #[test]
-fn mistakes_in_a_zoo_cfg() {
+fn errors_in_a_zoo_cfg_are_reported() {
     let cases = [
         ("clientPort=2181\n", "zoo.cfg: dataDir is missing"),
         ("dataDir=/d\n\nclientport=2181\n", "zoo.cfg:3: unknown key \"clientport\", did you mean \"clientPort\"?"),
@@ -449,7 +449,7 @@ fn toml_sections_and_types() {
 }
 
 #[test]
-fn mistakes_in_toml() {
+fn errors_in_toml_are_reported() {
     let cases = [
         ("[client]\nport = \"2181\"\n", "f.toml:2: client.port: bad value \"2181\", allowed: 0 to 65535"),
         ("[client]\nport = 0x10\n", "f.toml:2: client.port: bad value \"0x10\", allowed: 0 to 65535"),
@@ -491,7 +491,7 @@ fn unusable_files() {
 }
 
 #[test]
-fn later_layers_win() {
+fn flags_override_the_file_and_the_file_overrides_the_profile() {
     let dir = TempDir::new().unwrap();
     let profile = write(&dir, "mine.toml", "[client]\nport = 1\nbacklog = 2\nconnections_max = 3\n");
     let file = write(&dir, "f.toml", "[client]\nport = 4\nbacklog = 5\n");
@@ -514,7 +514,7 @@ fn profiles_load_and_default_changes_nothing() {
 }
 
 #[test]
-fn what_check_prints_loads_again() {
+fn the_output_of_check_round_trips() {
     let text = "dataDir=/a b\\\\\"c\nclientPort=1\nskipACL=yes\nDigestAuthenticationProvider.superDigest=super:hunter2\n";
     let config = zoo(text);
     let printed = config.to_toml();
@@ -552,7 +552,7 @@ fn rate_limits_have_one_scope() {
 }
 
 #[test]
-fn the_table_in_the_docs_is_this_one() {
+fn the_settings_table_in_the_docs_is_current() {
     const START: &str = "<!-- settings: written by a test -->\n";
     const END: &str = "<!-- end of settings -->\n";
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/settings.md");
@@ -584,7 +584,7 @@ fn every_limit_is_in_the_table_of_limits() {
 proptest! {
     /// Any file yields either a configuration or a one-line error.
     #[test]
-    fn no_text_panics(text in any_text(), toml in any::<bool>()) {
+    fn arbitrary_input_does_not_panic(text in any_text(), toml in any::<bool>()) {
         if let Err(error) = load_text(if toml { "f.toml" } else { "zoo.cfg" }, &text) {
             prop_assert!(!error.to_string().contains('\n'), "{error}");
         }

@@ -113,7 +113,7 @@ fn groups_and_weights() {
 }
 
 #[test]
-fn a_server_that_others_may_join() {
+fn a_single_server_is_an_ensemble_if_standalone_is_disabled() {
     let place = Place::with_id("1");
     let one = "clientPort=2181\nserver.1=127.0.0.1:2888:3888\n";
     assert!(place.zoo(one).unwrap().config.ensemble.is_none());
@@ -124,7 +124,7 @@ fn a_server_that_others_may_join() {
 }
 
 #[test]
-fn a_dynamic_file_has_the_servers() {
+fn servers_are_read_from_the_dynamic_file() {
     let place = Place::with_id("1");
     let dynamic = place.write("zoo.cfg.dynamic.100000000", THREE);
     let text = format!("standaloneEnabled=false\nreconfigEnabled=true\ndynamicConfigFile={}\n", dynamic.display());
@@ -139,7 +139,7 @@ fn a_dynamic_file_has_the_servers() {
 }
 
 #[test]
-fn mistakes_in_a_zoo_cfg() {
+fn errors_in_a_zoo_cfg_are_reported() {
     let cases = [
         ("server.1=localhost:1:2\nserver.9=localhost:2:2\n", "zoo.cfg:2: myid sets the server ID to 5, but the listed servers are 1, 9"),
         ("server.5=localhost:1:2\nserver.65535=localhost:2:2\n", "zoo.cfg:3: server.65535: bad value"),
@@ -180,7 +180,7 @@ fn mistakes_in_a_zoo_cfg() {
 }
 
 #[test]
-fn servers_that_others_can_reach_need_a_secret() {
+fn non_loopback_peers_need_a_secret() {
     let place = Place::with_id("1");
     let far = "server.1=127.0.0.1:1:2\nserver.2=10.0.0.2:1:2\nserver.3=zk3.example.com:1:2\n";
     let line = place.line(place.zoo(far).unwrap_err());
@@ -213,7 +213,7 @@ fn servers_that_others_can_reach_need_a_secret() {
 
 /// Covers the `ssl.quorum.*` keys of a zoo.cfg.
 #[test]
-fn certificates_of_servers() {
+fn quorum_tls_settings_are_loaded_and_validated() {
     let place = Place::with_id("1");
     let far = "server.1=localhost:1:2\nserver.2=10.0.0.2:1:2\nserver.3=10.0.0.3:1:2\n";
     let tls = |file: &str| format!("{}/tests/tls/{file}", env!("CARGO_MANIFEST_DIR"));
@@ -264,7 +264,7 @@ fn servers_in_toml() {
 }
 
 #[test]
-fn mistakes_in_toml() {
+fn errors_in_toml_are_reported() {
     let server = "[[ensemble.servers]]\nid = 1\nhost = \"localhost\"\n";
     let cases = [
         ("[ensemble]\nservers = 3\n".to_owned(), "f.toml:3: ensemble.servers: expected [[ensemble.servers]] tables"),

@@ -198,7 +198,7 @@ fn check_error(line: &Line, header: &ReplyHeader, asked: &Asked) {
 }
 
 #[test]
-fn every_captured_frame_is_understood_and_reproduced() {
+fn every_captured_frame_round_trips() {
     let mut frames = 0;
     for lines in scenarios() {
         let mut conversations: HashMap<char, Conversation> = HashMap::new();
@@ -229,7 +229,7 @@ fn reply_to<'a>(lines: &'a [Line], note: &str) -> (i32, &'a [u8]) {
 
 /// A round trip cannot detect swapped fields, so this test compares decoded fields with known values.
 #[test]
-fn fields_mean_what_they_should() {
+fn decoded_fields_match_known_values() {
     let all = scenarios();
     let file = |name: &str| all.iter().find(|lines| lines[0].place.starts_with(name)).unwrap();
     let record = |name, note| {
@@ -265,7 +265,7 @@ fn survives(op: i32, body: &[u8]) {
 }
 
 #[test]
-fn damaged_frames_are_at_worst_malformed() {
+fn corrupt_frames_do_not_panic() {
     for line in scenarios().iter().flatten().filter(|line| line.frame.len() > 12) {
         let (op, body) = (i32::from_be_bytes(line.frame[8..12].try_into().unwrap()), &line.frame[12..]);
         let asks = matches!(line.kind, Kind::Request | Kind::OddRequest);
@@ -420,7 +420,7 @@ fn response_reads_back(op: i32, response: &Response<'_>) {
 
 proptest! {
     #[test]
-    fn requests_read_back(v in values()) {
+    fn requests_round_trip(v in values()) {
         changes(&v).iter().filter(|request| request.opcode() != opcode::CHECK).for_each(reads_back);
         reads(&v).iter().chain(&others(&v)).for_each(reads_back);
         let (writes, gets) = (MultiOps::encode_ops(&changes(&v)), MultiOps::encode_ops(&reads(&v)));
@@ -431,7 +431,7 @@ proptest! {
     }
 
     #[test]
-    fn responses_read_back(v in values()) {
+    fn responses_round_trip(v in values()) {
         let all = responses(&v);
         all.iter().for_each(|(op, response)| response_reads_back(*op, response));
         // The first six responses can occur in a multi or multiRead.

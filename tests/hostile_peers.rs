@@ -11,7 +11,7 @@ use member::Member;
 const SCRIPTS: u64 = 1500;
 
 #[test]
-fn what_others_say_ends_no_server() {
+fn arbitrary_peer_messages_do_not_crash_a_server() {
     let (mut led, mut followed, mut had_history, mut skipped, mut grew) = (0, 0, 0, 0, 0);
     for seed in 0..SCRIPTS {
         let mut rng = SimRng::new(seed);

@@ -218,7 +218,7 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
 }
 
 #[test]
-fn members_come_and_go() {
+fn group_members_see_joins_and_departures() {
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
     let join = |name| Recipe::start("membership", &server, &["/group", name]);
@@ -267,7 +267,7 @@ fn an_election_has_one_leader_and_the_next_in_line_follows() {
 }
 
 #[test]
-fn every_handler_sees_every_event_and_one_process_of_each_works() {
+fn every_handler_sees_every_event_with_one_active_process_each() {
     const EVENTS: usize = 40;
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);

@@ -97,7 +97,7 @@ async fn a_transaction_is_all_or_nothing() {
 }
 
 #[tokio::test]
-async fn access_is_by_identity() {
+async fn acls_grant_access_by_identity() {
     let dir = data_dir();
     let server = Server::start(dir.path(), free_port());
     let (bob, nobody) = (connect(&server).await, connect(&server).await);
@@ -133,7 +133,7 @@ async fn a_restart_keeps_data_and_sessions() {
 }
 
 #[tokio::test]
-async fn the_same_on_tmpfs() {
+async fn data_on_tmpfs_survives_a_kill() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let port = free_port();
     let server = Server::start(dir.path(), port);
@@ -178,7 +178,7 @@ fn has_io_uring(server: &Server) -> bool {
 }
 
 #[tokio::test]
-async fn where_io_uring_is_forbidden_the_server_runs_on_epoll_and_says_so() {
+async fn the_server_falls_back_to_epoll_and_logs_it_if_io_uring_is_denied() {
     let dir = data_dir();
     let port = free_port();
     let server = Server::spawn(without_io_uring(command(dir.path(), port)), port);

@@ -70,7 +70,7 @@ fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn every_file_says_what_it_is() {
+fn every_file_has_a_module_comment() {
     let bad: Vec<_> =
         all().into_iter().filter(|(_, text)| !text.starts_with("//! ") || text.starts_with("//! To come")).map(|f| f.0).collect();
     assert!(bad.is_empty(), "no heading: {bad:?}");
@@ -115,7 +115,7 @@ fn unsafe_stays_where_it_is_needed() {
 }
 
 #[test]
-fn names_say_something() {
+fn file_names_are_not_generic() {
     for (file, _) in all() {
         for empty in ["util", "helper", "manager", "common"] {
             assert!(!file.contains(empty), "{file}: {empty} says nothing");
@@ -125,7 +125,7 @@ fn names_say_something() {
 
 /// Every message quoted in the troubleshooting tables occurs in the sources. `...` stands for a variable part.
 #[test]
-fn troubleshooting_quotes_what_programs_say() {
+fn messages_quoted_in_troubleshooting_exist_in_the_sources() {
     let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text).to_owned()).collect();
     // Joins string literals that continue on the next line.
     let said: String = sources.split("\\\n").map(str::trim_start).collect();

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn recovery_is_when_throughput_stays_up() {
+    fn recovery_time_ends_when_throughput_stays_restored() {
         let mut ticks = vec![100; 100];
         ticks[32..45].fill(0);
         let mut actions = [action(3.0), action(7.0)];

@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn no_workload_is_the_canonical_one_with_its_options() {
+    fn the_default_workload_takes_its_options_from_the_flags() {
         let (run, spec) = parse("--connections 7 --warmup 500ms --rate 10k --read-percent 90").unwrap();
         assert_eq!((spec.connections, spec.keys, run.load.warmup), (7, 10_000, Duration::from_millis(500)));
         assert_eq!((spec.operation[0].weight, spec.operation[1].weight), (90, 10));
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_on_the_time_line_come_in_pairs() {
+    fn the_at_option_takes_a_time_and_a_command() {
         let arguments = Arguments::try_parse_from(["x", "read", "--at", "2s", "kill -9 7", "--at", "5s", "true"]).unwrap();
         let actions = arguments.run.load.actions().unwrap();
         assert_eq!(actions.iter().map(|action| action.at.as_secs()).collect::<Vec<_>>(), [2, 5]);

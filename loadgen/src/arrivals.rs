@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_constant_rate_is_constant() {
+    fn constant_arrivals_are_evenly_spaced() {
         let times = due("1k", Arrivals::Constant, 1, 2);
         assert!((1999..=2000).contains(&times.len()));
         assert!(times.windows(2).all(|pair| pair[1] - pair[0] == 1_000_000));
     }
 
     #[test]
-    fn a_poisson_process_has_its_rate_and_its_spread() {
+    fn poisson_arrivals_have_the_expected_mean_and_variance() {
         let times = due("10k", Arrivals::Poisson, 3, 10);
         assert!((98_000..102_000).contains(&times.len()), "{}", times.len());
         let mut per_ms = vec![0u32; 10_000];

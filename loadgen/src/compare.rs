@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_distribution_adds_up_rounds() {
+    fn the_latency_distribution_sums_all_rounds() {
         let report = |bars: &[(f64, u64)]| Report { bars: bars.to_vec(), ..Report::default() };
         let side = |name: &str, reports| SideReports { name: name.into(), reports };
         let a = side("A", vec![report(&[(0.5, 1), (64.0, 2)]), report(&[(64.0, 1)])]);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_has_a_name_servers_and_perhaps_a_process() {
+    fn a_side_is_parsed_into_name_servers_and_optional_pid() {
         let side = parse_side("zk=127.0.0.1:1,127.0.0.1:2@77").unwrap();
         assert_eq!((side.name.as_str(), side.servers.len(), side.pid), ("zk", 2, Some(77)));
         assert!(parse_side("127.0.0.1:1").is_err() && parse_side("a=127.0.0.1:1@x").is_err());

@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_connections_to_this_machine_come_from_several_addresses() {
+    fn many_loopback_connections_use_several_source_addresses() {
         let here: SocketAddr = "127.0.0.1:2181".parse().unwrap();
         let from = |server, number| source(server, number).map(|source| source.to_string());
         assert_eq!(from(here, 3999), None);

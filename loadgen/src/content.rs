@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_follow_from_numbers() {
+    fn paths_are_derived_from_key_numbers() {
         let mut path = String::new();
         let mut paths =
             NodePaths { root: "/falconer-loadgen".into(), directories: Directories::Even(1000), names: SizeDistribution::Fixed(0) };

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_hold_or_not() {
+    fn gate_conditions_are_parsed_and_evaluated() {
         assert_eq!(failures("p99<5ms, errors=0,worst>0.8*mean,ops>999"), 0);
         assert_eq!(failures("p99<4ms"), 1);
         assert_eq!(failures("p99.9<5ms,ops>1k"), 2);

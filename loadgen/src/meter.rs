@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_schedule_the_reply_must_come_within_the_phase() {
+    fn a_closed_loop_counts_responses_that_arrive_within_the_phase() {
         let (mut meter, _) = meter(false);
         for (sent_ms, reply_ms) in [(900, 999), (999, 1001), (2999, 3001)] {
             meter.done(Op::Get, 0, timing(sent_ms, sent_ms), reply_ms * MS);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_schedule_what_was_due_within_the_phase_counts_from_then() {
+    fn an_open_loop_counts_requests_due_within_the_phase_from_their_due_time() {
         let (mut meter, _) = meter(true);
         meter.done(Op::Get, 0, timing(999, 1500), 1501 * MS);
         meter.done(Op::Get, 0, timing(2999, 3400), 3500 * MS);

@@ -410,7 +410,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_connections_than_files_are_refused_before_anything_is_touched() {
+    fn connections_above_the_file_descriptor_limit_are_rejected() {
         assert!(ensure_file_limit(1, 1).is_ok());
         // This exceeds any finite limit.
         let refused = ensure_file_limit(u32::MAX, 1).err().map(|error| error.to_string());
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_cover_everything_once() {
+    fn partitions_cover_the_range_exactly_once() {
         for (total, parts) in [(10, 3), (7, 7), (50, 4), (1, 1), (0, 2)] {
             let mut next = 0;
             for part in 0..parts {

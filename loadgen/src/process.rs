@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn own_cpu_time_and_memory_are_seen() {
+    fn own_cpu_time_and_memory_are_measured() {
         let monitor = ProcessMonitor { servers: vec![std::process::id()], ..ProcessMonitor::default() };
         let before = monitor.sample().unwrap();
         let allocation = std::hint::black_box(vec![1u8; 64 << 20]);
@@ -213,13 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_came_and_went_do_not_count_backwards() {
+    fn threads_that_exit_between_samples_do_not_reduce_cpu_time() {
         let sample = |threads: &[(u32, u64)]| ProcessSample { threads: threads.iter().copied().collect(), ..ProcessSample::default() };
         assert_eq!(sample(&[(1, 50), (3, 7)]).cpu_ns_since(&sample(&[(1, 20), (2, 1000)])), 37);
     }
 
     #[test]
-    fn the_time_of_a_thread_that_has_ended_counts() {
+    fn cpu_time_includes_exited_threads() {
         let before = ProcessSample::of(std::process::id()).unwrap();
         std::thread::spawn(|| use_cpu(200)).join().unwrap();
         let used_ns = ProcessSample::of(std::process::id()).unwrap().cpu_ns_since(&before);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_not_there_is_an_error() {
+    fn sampling_a_missing_process_is_an_error() {
         assert!(ProcessSample::of(u32::MAX / 2).is_err());
     }
 }

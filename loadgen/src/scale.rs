@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_exceeds_the_machine_is_projected() {
+    fn only_shard_counts_beyond_the_machine_are_projected() {
         let text = tables(&[point(1), point(8)], 8);
         let (measured, projected) = text.split_once("Projection, not measured").unwrap();
         assert!(measured.contains("| 1 ") && measured.contains("| 8*"), "{text}");
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_whatever_is_saturated() {
+    fn the_saturated_resource_is_reported_as_the_limit() {
         let mut point = point(1);
         assert_eq!([8, 1].map(|cpus| point.limit(cpus)), ["the disk or the number of requests in flight", "the server's CPUs"]);
         point.report.server_threads[1].cpu_percent = 95.0;

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_keeps_the_name_that_it_was_given() {
+    fn a_parsed_server_keeps_its_host_name() {
         for (text, host) in [("localhost:1", "localhost"), ("127.0.0.1:1", "127.0.0.1"), ("[::1]:1", "::1")] {
             let server: Server = text.parse().unwrap();
             assert_eq!((&*server.host, server.address.port()), (host, 1));

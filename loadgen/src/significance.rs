@@ -67,7 +67,7 @@ mod tests {
     const COMPARED: usize = 7;
 
     #[test]
-    fn the_values_of_the_tables() {
+    fn critical_t_matches_the_published_tables() {
         for (freedom, probability, t) in [(1, 0.05, 12.706), (2, 0.05, 4.303), (4, 0.05, 2.776), (7, 0.01, 3.499), (30, 0.05, 2.042)] {
             assert!((critical_t(freedom, probability) - t).abs() < 0.001, "{freedom} {probability}: {}", critical_t(freedom, probability));
         }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_hardly_ever_differs_from_itself_and_a_slower_one_does() {
+    fn false_positives_are_rare_and_a_slowdown_is_detected() {
         let mut rng = XorShiftRng::new(7);
         let mut found = |factor: f64, compared: usize| {
             let differs = |_: &usize| (0..compared).any(|_| Ratio::of(&rounds(&mut rng, factor), COMPARED).unwrap().is_significant());

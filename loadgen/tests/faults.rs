@@ -409,12 +409,12 @@ fn generators_start_together_and_their_reports_merge() {
 }
 
 #[test]
-fn a_wrong_request_id_ends_the_run() {
+fn a_wrong_xid_ends_the_run() {
     expect(Fault::WrongXid, 1, "a reply was lost, duplicated or reordered");
 }
 
 #[test]
-fn a_reply_that_never_comes_ends_the_run() {
+fn a_missing_response_ends_the_run() {
     expect(Fault::LostReply, 1, "reply");
 }
 
@@ -444,12 +444,12 @@ fn error_codes_are_reported() {
 }
 
 #[test]
-fn a_zxid_that_goes_back_ends_the_run() {
+fn a_decreasing_zxid_ends_the_run() {
     expect(Fault::ZxidBack, 1, "zxid-went-back");
 }
 
 #[test]
-fn a_created_node_that_is_not_there_at_the_end_is_reported() {
+fn a_lost_create_is_reported() {
     expect_of("create", Fault::None, 0, "errors       0");
     expect_of("create", Fault::LostCreate, 1, "was created but is missing");
 }
@@ -457,13 +457,13 @@ fn a_created_node_that_is_not_there_at_the_end_is_reported() {
 const SEQUENTIAL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sequential.toml");
 
 #[test]
-fn ephemeral_nodes_must_be_gone_when_their_sessions_are() {
+fn an_ephemeral_node_that_outlives_its_session_is_reported() {
     expect_of(SEQUENTIAL, Fault::None, 0, "errors       0");
     expect_of(SEQUENTIAL, Fault::LeftBehind, 1, "left-behind");
 }
 
 #[test]
-fn a_sequence_number_that_is_given_twice_is_reported() {
+fn a_duplicate_sequence_number_is_reported() {
     expect_of(SEQUENTIAL, Fault::RepeatedSequence, 1, "sequence");
 }
 
@@ -476,7 +476,7 @@ fn a_list_that_lacks_a_child_is_reported() {
 const WATCHED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/watched.toml");
 
 #[test]
-fn watch_events_that_are_lost_or_come_twice_are_reported() {
+fn lost_and_duplicate_watch_events_are_reported() {
     let watched = |fault| {
         let output = run(start(fault), &[WATCHED, "--ops", "2000", "--warmup", "0"]);
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
@@ -512,7 +512,7 @@ fn a_pause_shows_in_the_percentiles_of_an_open_loop_only() {
 }
 
 #[test]
-fn the_other_scenarios_and_what_is_left_behind() {
+fn create_idle_fill_and_clean_work_and_leftover_nodes_need_force() {
     let address = start(Fault::None);
     let json = |arguments: &str| {
         let output = run(address, &[&arguments.split(' ').collect::<Vec<_>>()[..], &["--json"]].concat());
@@ -534,7 +534,7 @@ fn the_other_scenarios_and_what_is_left_behind() {
 }
 
 #[test]
-fn conditions_and_baselines_decide_the_exit_status_and_reports_become_files() {
+fn gates_and_baselines_set_the_exit_status_and_reports_are_saved() {
     let address = start(Fault::None);
     let dir = std::env::temp_dir().join(format!("falconer-loadgen-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
@@ -562,7 +562,7 @@ fn conditions_and_baselines_decide_the_exit_status_and_reports_become_files() {
 }
 
 #[test]
-fn a_comparison_loads_all_sides_and_a_wrong_side_makes_it_fail() {
+fn a_comparison_loads_all_sides_and_fails_if_one_is_faulty() {
     let compare = |fault: Fault| {
         let sides = [format!("a={}", start(Fault::None)), format!("b={}", start(fault))];
         let options = "--workload write -k 50 -c 2 -o 2 --ops 300 --warmup 0 --rounds 2";
@@ -576,7 +576,7 @@ fn a_comparison_loads_all_sides_and_a_wrong_side_makes_it_fail() {
 }
 
 #[test]
-fn the_highest_rate_is_found_and_an_impossible_one_is_not() {
+fn find_max_fails_if_no_rate_meets_the_conditions() {
     let options = |limit: &str| format!("write -k 50 -c 2 -o 2 -d 0.5 --warmup 0 --rate 20 --json --find-max {limit}");
     let address = start(Fault::None);
     let output = run(address, &options("p50<1us").split(' ').collect::<Vec<_>>());

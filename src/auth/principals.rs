@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_name_is_refused() {
+    fn unmappable_principals_are_rejected() {
         for (rules, principal) in [
             ("DEFAULT", "alice@OTHER"),
             ("RULE:[1:$1](ali)", "alice@EXAMPLE.COM"),
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_cannot_be_followed_are_mistakes() {
+    fn invalid_rules_are_rejected() {
         for rules in [
             "default",
             "DEFAULT, DEFAULT",
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_in_lists() {
+    fn sasl_acl_ids_are_validated() {
         for (text, is_one) in
             [("alice", true), ("a/b/c", true), ("hbase/h1@R", true), ("a/b/c@R", false), ("a@b@c", false), ("a@b/c", false)]
         {

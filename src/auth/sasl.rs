@@ -187,7 +187,7 @@ mod tests {
 
     /// Uses an exchange between the Java client and a ZooKeeper server.
     #[test]
-    fn java_and_zookeeper_agree_with_us() {
+    fn a_captured_java_exchange_is_verified() {
         let response = b"charset=utf-8,username=\"bob\",realm=\"zk-sasl-md5\",nonce=\"abGB6NMto90wBnUqd49eznqxWfc1mXJWKvOz/pXJ\",\
             nc=00000001,cnonce=\"mDImdWU1ebWre5lVuyN05BxwpiVVVN9zb0pt9+AY\",digest-uri=\"zookeeper/zk-sasl-md5\",maxbuf=65536,\
             response=4587c523225c87818813b1ea7c0b58f6,qop=auth,authzid=\"bob\"";
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn text_may_be_hashed_in_two_encodings() {
+    fn credentials_may_be_hashed_as_utf8_or_latin1() {
         let utf8 = response("n", "zoë".as_bytes(), "geheimnüs".as_bytes());
         let old = response("n", &latin1("zoë").unwrap(), &latin1("geheimnüs").unwrap());
         assert_ne!(utf8, old);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_understand_each_other() {
+    fn client_and_server_complete_the_exchange() {
         for (user, password) in [("bob", "bobsecret"), ("zoë", "geheimnüs"), ("a\"b\\", "東京")] {
             let known = SaslUsers(vec![(user.into(), password.into())]);
             let sent = challenge("n");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_quoted_or_not() {
+    fn quoted_and_unquoted_fields_are_parsed() {
         let fields = DigestMd5Fields::read(b"a=\"x\\\"y,\" ,B = z ,c=").unwrap();
         assert_eq!((fields.get("a"), fields.get("b"), fields.get("c")), (Some(&b"x\"y,"[..]), Some(&b"z"[..]), Some(&b""[..])));
         for bad in ["a", "a=\"x", "a=\"x\"y", "a=\"x\\", "a=1,a=2"] {

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn starts_are_parsed() {
+    fn feed_start_positions_are_parsed() {
         let position = at(3).to_string();
         let parsed = ["now", "snapshot", "0x1f", "31", &position].map(|text| parse_feed_start(text).unwrap());
         let zxid = FeedStart::Zxid(Zxid(31));

@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_value_is_the_least_so_far() {
+    fn the_first_latency_sample_sets_the_minimum() {
         let mut answers = ResponseStats::default();
         assert_eq!(answers.latency(), Latency::default());
         [5, 2, 9].into_iter().for_each(|ms| answers.late(ms));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_of_cores_add_up() {
+    fn per_core_latencies_are_merged() {
         let mut all = Latency::default();
         all.merge(Latency { min_ms: 2, max_ms: 4, sum_ms: 6, count: 2 });
         all.merge(Latency::default());
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_close_and_windows_are_differences() {
+    fn quantiles_are_accurate_and_a_window_excludes_earlier_samples() {
         let mut times = LatencyHistogram::default();
         assert_eq!((times.count(), times.quantile_us(0.99)), (0, 0));
         (1..=1000).for_each(|us| times.record(us));

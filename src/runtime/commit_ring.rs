@@ -141,7 +141,7 @@ mod tests {
 
     #[cfg(not(feature = "loom"))]
     #[test]
-    fn a_full_ring_refuses_and_the_slowest_reader_makes_room() {
+    fn a_full_ring_rejects_batches_until_the_slowest_reader_advances() {
         let (mut producer, mut readers) = commit_ring::<u64>(4, 2);
         for i in 0..4 {
             producer.publish(Arc::new(i)).unwrap();

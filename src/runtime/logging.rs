@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_silence_the_log_by_mistake_is_an_error() {
+    fn an_invalid_log_filter_is_an_error() {
         for fine in ["info", "DEBUG", "warn,falconer::zab=debug", "off, falconer=trace", "falconer::runtime::http", "falconer::runtime"] {
             assert!(filter(fine).is_ok(), "{fine}");
         }

@@ -14,7 +14,7 @@ mod plain {
     use std::thread;
 
     #[test]
-    fn records_come_out_in_order_across_the_wrap() {
+    fn records_keep_their_order_across_wraparound() {
         let (mut producer, mut consumer) = byte_ring(64);
         for i in 0..1000u32 {
             let payload = vec![i as u8; (i % 13) as usize];
@@ -25,7 +25,7 @@ mod plain {
     }
 
     #[test]
-    fn what_does_not_fit_stays_with_the_writer() {
+    fn records_that_exceed_the_capacity_stay_with_the_producer() {
         let (mut producer, mut consumer) = byte_ring(64);
         let mut records: Vec<u8> = (0..10u8).flat_map(|i| record(&[i; 8])).collect();
         assert_eq!(producer.push_all(&mut records), 4);
@@ -43,7 +43,7 @@ mod plain {
     }
 
     #[test]
-    fn a_large_record_keeps_its_place() {
+    fn a_record_larger_than_the_ring_keeps_its_order() {
         let (mut producer, mut consumer) = byte_ring(64);
         let mut records = [record(b"one"), record(&[7; 5000]), record(b"two")].concat();
         assert_eq!(producer.push_all(&mut records), 3);
@@ -56,7 +56,7 @@ mod plain {
     }
 
     #[test]
-    fn a_reader_that_stops_has_read_that_record() {
+    fn stopping_a_drain_consumes_the_current_record() {
         let (mut producer, mut consumer) = byte_ring(64);
         producer.push_all(&mut [record(b"a"), record(b"b")].concat());
         assert_eq!(consumer.drain(10, |_| false), 1);
@@ -100,7 +100,7 @@ mod plain {
     }
 
     #[test]
-    fn two_threads_exchange_values_and_nobody_sleeps_for_ever() {
+    fn two_threads_exchange_values_without_a_lost_wakeup() {
         const COUNT: u64 = 200_000;
         let (mut producer, mut consumer) = slot_ring::<u64>(64);
         let sleep = Arc::new(SleepFlag::default());

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn from_four_cores_on_the_pipeline_has_one_and_a_large_machine_is_not_filled() {
+    fn the_pipeline_gets_a_dedicated_core_from_four_cores_and_shards_are_capped() {
         let on = |cores, cpus, shards| {
             ThreadPlacement::on(&machine(1, cores, cpus), &threads(shards, Pinning::Auto, PipelinePlacement::Auto), 0)
         };
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn from_eight_cores_on_the_apply_stage_has_one() {
+    fn the_apply_stage_gets_a_dedicated_core_from_eight_cores() {
         let on = |cores, shards, apply| {
             ThreadPlacement::with_apply(&machine(1, cores, cores), &threads(shards, Pinning::Auto, PipelinePlacement::Auto), apply, 0)
         };
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_the_cores_is_neither_a_thread_for_each_nor_a_pin() {
+    fn a_cpu_quota_limits_the_shards_and_disables_automatic_pinning() {
         let container = CpuTopology { time: 2, ..machine(1, 4, 4) };
         let share = ThreadPlacement::on(&container, &threads(None, Pinning::Auto, PipelinePlacement::Auto), 1);
         assert_eq!((share.cores(), share.shards), (&[None, None][..], 2));

@@ -128,12 +128,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_will_do() {
+    fn the_probe_succeeds_on_this_machine() {
         probe(1).unwrap();
     }
 
     #[test]
-    fn every_refusal_is_one_line_with_a_remedy() {
+    fn every_probe_error_is_one_line_with_a_remedy() {
         for (errno, remedy) in [(libc::ENOSYS, "io_uring"), (libc::EINVAL, "6.1"), (libc::ENOMEM, "ulimit -l"), (libc::EPERM, "io_uring")] {
             let text = diagnose(&io::Error::from_raw_os_error(errno), 64 << 10, 3).to_string();
             assert!(text.contains(remedy) && !text.contains('\n'), "{text}");

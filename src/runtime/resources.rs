@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_fit_in_any_memory() {
+    fn the_budgets_fit_in_any_memory_size() {
         for memory_bytes in (7..20).map(|bits| MIB << bits) {
             let plan = plan(SystemLimits { memory_bytes, ..AMPLE }, |_| ()).unwrap();
             assert!(!plan.is_overcommitted() && plan.tree_bytes > memory_bytes / 3, "{plan}");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn deliberate_settings_are_kept_but_descriptors_always_bind() {
+    fn explicit_settings_are_kept_but_the_descriptor_limit_always_applies() {
         let plan = plan(SystemLimits { memory_bytes: 256 * MIB, descriptors: 256, ..AMPLE }, |config| {
             (config.limits.watch_bytes_max, config.limits.sessions_max, config.client.connections_max) = (3 << 30, 0, 1000);
         });
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn hopeless_limits_are_refused_with_a_remedy() {
+    fn insufficient_limits_are_rejected_with_a_remedy() {
         let cases = [
             (SystemLimits { descriptors: 32, ..AMPLE }, "ulimit -Hn"),
             (SystemLimits { file_bytes: MIB, ..AMPLE }, "ulimit -f"),

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_clients_find_a_server() {
+    fn client_addresses_are_derived_from_the_membership() {
         let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2191\nserver.2=zk2:2888:3888:participant;10.0.0.2:2192\nserver.3=[::1]:1:2:observer";
         let found: Vec<String> = membership::servers(text).iter().map(|server| client_address(server, 2199)).collect();
         assert_eq!(found, ["zk1:2191", "10.0.0.2:2192", "[::1]:2199"]);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_said_in_words() {
+    fn an_unreachable_server_reports_connection_refused() {
         let found = survey(&["127.0.0.1:1".into()], &SurveyOptions { patience: Duration::from_secs(5), tls: None });
         assert_eq!((found.servers.len(), found.servers[0].error.as_deref()), (1, Some("connection refused")));
     }

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_register_makes_room_for_the_next() {
+    fn a_full_window_starts_a_new_register() {
         let mut registers = Registers::default();
         for i in 0..WINDOW as u64 {
             registers.path();

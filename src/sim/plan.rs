@@ -436,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_always_the_same_plan() {
+    fn a_seed_always_generates_the_same_plan() {
         assert_eq!(SimPlan::of_seed(7), SimPlan::of_seed(7));
         let damaged = |plan: &SimPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
         let plans: Vec<SimPlan> = (0..300).map(SimPlan::of_seed).collect();
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_can_be_kept_as_text() {
+    fn a_plan_round_trips_through_toml() {
         for plan in (0..50).map(SimPlan::of_seed) {
             let text = toml::to_string(&plan).unwrap();
             assert_eq!(toml::from_str::<SimPlan>(&text).unwrap(), plan);

@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "X2: /queue/item-0000000001 was taken twice")]
-    fn an_item_is_taken_once() {
+    fn an_item_taken_twice_is_detected() {
         let mut recipes = Recipes::default();
         recipes.took("/queue/item-0000000001".into(), Code::OK);
         recipes.took("/queue/item-0000000001".into(), Code::NO_NODE);
@@ -331,7 +331,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "X1")]
-    fn tokens_rise() {
+    fn a_decreasing_fencing_token_is_detected() {
         let mut recipes = Recipes::default();
         let model = Model::new();
         recipes.enters("/lock", 1, 7, 5, &model);
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "X2: /queue/item-0000000001 is gone")]
-    fn nothing_is_lost() {
+    fn a_lost_item_is_detected() {
         let mut recipes = Recipes::default();
         recipes.produced.insert("/queue/item-0000000001".into());
         recipes.finish(&Model::new());

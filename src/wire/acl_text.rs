@@ -64,7 +64,7 @@ mod tests {
     use crate::request::OPEN_ACL;
 
     #[test]
-    fn lists_read_back() {
+    fn acls_round_trip_as_text() {
         assert!(encoded("world:anyone:cdrwa").unwrap().list().is_open());
         assert_eq!(text(&OPEN_ACL), ["world:anyone:cdrwa"]);
         let several = "digest:ann:aGFzaA==:rw,auth::cdrwa,ip:::1:r";

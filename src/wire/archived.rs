@@ -59,7 +59,7 @@ mod tests {
     /// Different releases read each other's logs, so the encoding of an existing variant must never change. A new variant goes last and
     /// gets a new protocol version ([`crate::version`]).
     #[test]
-    fn every_kind_keeps_its_bytes() {
+    fn the_encoding_of_every_op_is_stable() {
         let ops = [
             Op::Change(Change::Check),
             Op::Multi(vec![Change::DeleteSkipped, Change::CreateSkipped { path: "/a" }]),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_survives_and_damage_is_noticed() {
+    fn a_transaction_round_trips_and_truncation_is_detected() {
         let mut buf = AlignedBuf::with_capacity(4096);
         let acl = AclRef { perms: 31, scheme: "digest", id: "bob:x" };
         let change = Change::Create {

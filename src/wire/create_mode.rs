@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_number_comes_back() {
+    fn every_mode_number_round_trips() {
         assert!((-2..10).all(|number| i32::from(CreateMode::from(number)) == number));
         let which = |is: fn(CreateMode) -> bool| (-2..10).filter(|number| is(CreateMode::from(*number))).collect::<Vec<_>>();
         assert_eq!(which(CreateMode::is_ephemeral), [1, 3]);

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_are_not_believed() {
+    fn invalid_lengths_are_rejected() {
         let mut reader = JuteReader::new(&[0x7f, 0xff, 0xff, 0xff, 1, 2]);
         assert_eq!(reader.buffer(), Err(Malformed));
         let mut reader = JuteReader::new(&[0, 0, 0, 3, 1, 2, 3, 4]);

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn servers() {
+    fn server_lines_are_parsed() {
         let plain = Member::new(1, "host".into(), 2888);
         assert_eq!(plain.election_port, 3888);
         assert_eq!(parse("host:2888:3888").as_ref(), Some(&plain));
@@ -397,7 +397,7 @@ mod tests {
         "server.1=a:1:2:participant;0.0.0.0:9\nserver.2=b:1:2:participant;0.0.0.0:9\nserver.3=c:1:2:observer;0.0.0.0:9\nversion=100000001";
 
     #[test]
-    fn lists_are_read_as_they_are_written() {
+    fn memberships_round_trip_and_invalid_ones_are_rejected() {
         let grouped = "server.1=a:1:2:participant\nserver.2=b:1:2:participant\nserver.3=c:1:2:observer\n\
                        group.7=1:2\nweight.1=1\nweight.2=3\nversion=0";
         for text in [THREE, grouped] {
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_come_and_go() {
+    fn incremental_changes_add_and_remove_servers() {
         let three = Members::parse(THREE).unwrap();
         let ids = |members: &Members| members.servers().iter().map(|server| server.id).collect::<Vec<_>>();
         let changed = three.changed(Some("server.4=d:1:2;9, server.1=e:1:2;9"), Some("2,9")).unwrap();

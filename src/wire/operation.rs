@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_its_number_and_a_name_of_its_own() {
+    fn every_operation_has_its_index_and_a_unique_name() {
         for (number, operation) in Operation::ALL.into_iter().enumerate() {
             assert_eq!(operation as usize, number);
             assert_eq!(Operation::ALL.iter().filter(|other| other.name() == operation.name()).count(), 1);

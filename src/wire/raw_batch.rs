@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_received_whole_becomes_a_batch() {
+    fn a_complete_raw_batch_is_accepted() {
         let sent = batch();
         let received = RawBatch::copy_of(sent.bytes()).check().unwrap();
         assert!(received.bytes() == sent.bytes() && received.position() == sent.position());
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_shorter_or_longer_than_it_says_is_refused() {
+    fn a_batch_with_a_wrong_length_is_rejected() {
         let sent = batch();
         for len in [0, HEADER_BYTES - 1, HEADER_BYTES, sent.bytes().len() - 1] {
             assert!(RawBatch::copy_of(&sent.bytes()[..len]).check().is_err(), "{len}");

@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_read_back_and_every_cut_is_noticed() {
+    fn requests_round_trip_and_truncated_ones_are_rejected() {
         let path = Cow::Borrowed("/some/path");
         let create = CreateRequest { path: path.clone(), data: Some(b"data"), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
         let ops = MultiOps::encode_ops(&[Request::Create(create.clone()), Request::Check { path: path.clone(), version: 2 }]);

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_have_their_length() {
+    fn a_watch_event_frame_starts_with_its_length() {
         let mut out = vec![9];
         watch_event(&mut out, Zxid(5), 1, "/a");
         assert_eq!(out[1..5], [0, 0, 0, 16 + 8 + 6]);

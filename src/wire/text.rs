@@ -22,7 +22,7 @@ fn is_ascii(bytes: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_byte_that_is_not_ascii_is_noticed_in_every_place() {
+    fn a_non_ascii_byte_is_detected_at_every_offset() {
         for (len, at) in (1..40).flat_map(|len| (0..len).map(move |at| (len, at))) {
             let mut bytes = vec![b'a'; len];
             assert_eq!(super::of(&bytes), Some(&*"a".repeat(len)));

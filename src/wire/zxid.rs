@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoch_counts_from_its_beginning() {
+    fn a_zxid_is_ordered_by_epoch_and_counter() {
         let third = Zxid::begin(3);
         assert_eq!((third.epoch(), third.counter(), third.next().counter()), (3, 0, 1));
         assert_eq!(Zxid(0x3_0000_0001), third.next());
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_in_hex() {
+    fn a_zxid_is_formatted_in_hex() {
         let zxid = Zxid::begin(3).next();
         assert_eq!(format!("{zxid} {zxid:?} {zxid:x} {zxid:016x}"), "0x300000001 0x300000001 300000001 0000000300000001");
     }

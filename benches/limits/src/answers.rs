@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_what_the_load_generator_wrote_however_the_bytes_are_cut() {
+    fn get_data_returns_the_expected_content_however_the_input_is_split() {
         let mut bytes = hello();
         Request::GetData { path: "/r/d0000/k0000007".into(), watch: false }.encode_frame(9, &mut bytes);
         for cut in 0..bytes.len() {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused() {
+    fn an_invalid_frame_is_rejected() {
         assert!(CannedResponder::new(1, 0).answer_all(b"srvr", &mut false, &mut Vec::new()).is_err());
     }
 }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_run_has_one_limit() {
+    fn each_run_reports_one_bottleneck() {
         let run = Report {
             ops_per_s: 900.0,
             all: Some(LatencySummary { p50_us: 2000.0, ..LatencySummary::default() }),

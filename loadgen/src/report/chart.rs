@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_round_numbers() {
+    fn axis_ticks_are_round_numbers() {
         let marks: Vec<f64> = Scale::Linear.marks(0.0, 47.0, number).into_iter().map(|(at, _)| at).collect();
         assert_eq!(marks, [0.0, 10.0, 20.0, 30.0, 40.0]);
         let nines: Vec<String> = Scale::Nines.marks(0.0, 3.2, number).into_iter().map(|(_, text)| text).collect();
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_in_the_picture_even_if_no_line_reaches_it() {
+    fn a_limit_above_all_series_is_still_drawn() {
         let lines = vec![ChartSeries { name: "p99", points: vec![(1.0, 100.0), (2.0, 200.0)] }];
         let axis = (Scale::Linear, number as fn(f64) -> String);
         let svg = Chart { lines, x: axis, y: axis, events: Vec::new(), limits: vec![("p99<1ms".into(), 1000.0)] }.svg();

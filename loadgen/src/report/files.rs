@@ -82,20 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn every_second_is_a_line() {
+    fn csv_has_one_row_per_second() {
         assert_eq!(csv(&report()).lines().count(), 3);
         assert!(csv(&report()).lines().nth(2).unwrap().starts_with("1,480,"));
     }
 
     #[test]
-    fn the_distribution_ends_with_all_operations() {
+    fn hgrm_ends_with_the_total_count() {
         let text = hgrm(&report());
         let last: Vec<&str> = text.lines().rfind(|line| !line.starts_with('#')).unwrap().split_whitespace().collect();
         assert_eq!(last, ["9.000", "1.000000000000", "1000", "inf"]);
     }
 
     #[test]
-    fn a_table_has_a_line_per_operation() {
+    fn markdown_has_one_row_per_operation() {
         assert!(md(&report()).contains("| all"));
         assert!(md(&report()).contains("1.50 ms"));
     }

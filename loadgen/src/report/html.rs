@@ -191,7 +191,7 @@ mod tests {
     use crate::report::LatencySummary;
 
     #[test]
-    fn the_page_stands_alone_and_escapes_what_it_shows() {
+    fn the_page_is_self_contained_and_escapes_its_text() {
         let report = Report {
             title: "<script>alert(1)</script>".into(),
             spectrum: vec![(0.0, 100.0), (0.5, 150.0), (0.99, 2000.0), (1.0, 9000.0)],

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_survive_and_server_cpu_counts_once() {
+    fn merging_keeps_errors_and_counts_server_cpu_once() {
         let mut reports = [saved("/a", 100, 100), saved("/b", 300, 100)];
         for (_, report) in &mut reports {
             (report.server_cpu_percent, report.server_cpu_us_per_op) = (Some(0.12), Some(1200.0 / report.ops as f64));

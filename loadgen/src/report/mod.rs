@@ -414,7 +414,7 @@ mod tests {
     use crate::stats::latencies;
 
     #[test]
-    fn a_spectrum_ends_where_single_operations_begin() {
+    fn the_percentile_spectrum_is_monotonic_and_ends_at_the_maximum() {
         let mut histogram = latencies();
         (1..=1000).for_each(|us| histogram.record(us * 1000).unwrap());
         let points = spectrum(&histogram);
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_hold_every_operation_once() {
+    fn histogram_bars_count_every_operation_once() {
         let mut histogram = latencies();
         [3_000, 3_500, 5_000, 60_000].iter().for_each(|ns| histogram.record(*ns).unwrap());
         assert_eq!(bars(&histogram), [(4.0, 2), (8.0, 1), (16.0, 0), (32.0, 0), (64.0, 1)]);

@@ -114,7 +114,7 @@ mod tests {
     use crate::content::Directories;
 
     #[test]
-    fn every_node_is_made_once() {
+    fn every_node_is_created_once() {
         let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
         let mut fill = Fill::new(paths, SizeDistribution::Fixed(3), 5..7, 2..4, 2);
         let all: Vec<FillNode> = std::iter::from_fn(|| fill.next()).collect();

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ledgers_add_up_and_repeated_numbers_show() {
+    fn ledgers_merge_and_report_duplicate_sequence_numbers() {
         let with = |numbers: &[u32], count: i64| Ledger {
             children: [("/q".to_string(), (count, count + 1))].into(),
             sequences: [("/q".to_string(), numbers.to_vec())].into(),

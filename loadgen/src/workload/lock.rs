@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn one_after_the_other_is_right() {
+    fn consecutive_lock_holders_pass() {
         let list = |index, numbers: &[u32]| (index, LockStep::List, Code::OK, listed(numbers));
         let plain = |index, step| (index, step, Code::OK, Vec::new());
         let mut replies = vec![

@@ -97,7 +97,7 @@ fn written(one_server: bool) -> MixFixture {
 }
 
 #[test]
-fn right_replies_pass() {
+fn correct_responses_pass() {
     let mut fixture = written(true);
     let get = MixSent::Get { key: 10, floor: 1 };
     assert_eq!(fixture.check(0, get, Code::OK, &data_and_stat(10, 1, 1, 100)), None);
@@ -140,7 +140,7 @@ fn stale_and_impossible_reads_are_reported() {
 }
 
 #[test]
-fn a_lost_or_doubled_write_shows_in_the_version() {
+fn a_lost_or_duplicated_write_is_a_version_violation() {
     for got in [1, 3] {
         assert_eq!(written(true).check(0, MixSent::Set { key: 10, label: 2 }, Code::OK, &stat(got, 105)), Some(ViolationKind::Version));
     }
@@ -187,7 +187,7 @@ fn floor(fixture: &mut MixFixture, index: usize) -> i32 {
 }
 
 #[test]
-fn the_writer_reads_its_own_write_and_others_what_was_confirmed() {
+fn a_writer_must_read_its_own_write_and_other_sessions_the_acknowledged_one() {
     for (one_server, expected) in [(true, [2, 1]), (false, [2, 0])] {
         let mut fixture = written(one_server);
         fixture.mix.plan.operations[0].kind = OperationKind::Get;
@@ -196,7 +196,7 @@ fn the_writer_reads_its_own_write_and_others_what_was_confirmed() {
 }
 
 #[test]
-fn error_codes_cut_replies_and_wrong_paths_are_reported() {
+fn error_codes_truncated_responses_and_wrong_paths_are_reported() {
     let mut fixture = fixture(&[OperationKind::Create], true);
     let sent = MixSent::Create { sequence: 0 };
     assert_eq!(fixture.check(0, sent, Code::NODE_EXISTS, &[]), Some(ViolationKind::Code));

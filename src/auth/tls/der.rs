@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_cut_by_their_lengths() {
+    fn values_are_delimited_by_their_lengths() {
         let mut reader = DerReader(&[0x30, 3, 2, 1, 5, 4, 0x81, 1, 9]);
         let mut inside = reader.open(tag::SEQUENCE).unwrap();
         assert_eq!((inside.number(), inside.is_empty()), (Some(5), true));

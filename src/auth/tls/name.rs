@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_names_have_no_text() {
+    fn malformed_names_are_rejected() {
         assert_eq!(text(&[]).as_deref(), Some(""));
         for bad in [&[0x31, 9][..], &[0x30, 0], &[0x31, 2, 0x30, 0], &[0x31, 6, 0x30, 4, 6, 1, 0x80, 5]] {
             assert_eq!(text(bad), None, "{bad:x?}");

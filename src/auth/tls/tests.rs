@@ -97,7 +97,7 @@ fn data_arrives_intact_in_both_versions_and_any_fragmentation() {
 }
 
 #[test]
-fn the_cheapest_suite_is_taken_or_the_first_that_is_listed() {
+fn the_server_picks_the_cheapest_cipher_suite_or_the_first_configured() {
     let taken = |ciphers: &[&str]| {
         let policy = TlsPolicy { ciphers: ciphers.iter().map(|name| (*name).to_owned()).collect(), ..ANY };
         let acceptor = TlsAcceptor::new(&policy, &store(file!("server.pem")), &KeyStore::default()).unwrap();

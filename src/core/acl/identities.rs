@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_read_back_and_are_found() {
+    fn identities_round_trip_and_can_be_looked_up() {
         let ids = Identities::new(vec![id("ip", "10.0.0.7"), id("digest", "b:x")]).with(vec![id("digest", "a:y"), id("digest", "b:x")]);
         assert_eq!((ids.list().len(), ids.address()), (3, Some("10.0.0.7".parse().unwrap())));
         assert_eq!((ids.name().as_str(), Identities::new(vec![id("ip", "::1")]).name().as_str()), ("digest:b", ""));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_is_compared_once_per_request() {
+    fn a_long_acl_is_compared_once_per_request() {
         let entry = |n: usize| Acl { perms: 1, scheme: "digest".into(), id: format!("u{n}:x") };
         let (list, other): (Vec<Acl>, Vec<Acl>) = ((0..1000).map(entry).collect(), (0..500).map(entry).collect());
         let ids = Identities::new((990..3000).map(|n| id("digest", &format!("u{n}:x"))).collect());

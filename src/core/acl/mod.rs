@@ -281,14 +281,14 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_is_zookeepers() {
+    fn digest_ids_match_zookeeper() {
         assert_eq!(digest_id(digest::DEFAULT, b"user:password"), "user:tpUq/4Pn5A64fVZyQ0gOJ8ZWqkY=");
         let longer = DigestAlgorithm::named("SHA-256").unwrap();
         assert_eq!(digest_id(longer, b"super:test"), "super:wjySwxg860UATFtciuZ1lpzrCHrPeov6SPu/ZD56uig=");
     }
 
     #[test]
-    fn the_super_digest_does_not_print() {
+    fn the_super_digest_is_not_printed() {
         let printed = format!("{:?}", AuthConfig { super_digest: Some("root:c2VjcmV0".into()), ..CONFIG });
         assert!(printed.contains("root:x") && !printed.contains("c2VjcmV0"), "{printed}");
     }

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_may_mean_every_sasl_user() {
+    fn an_acl_entry_can_match_every_sasl_user() {
         let (open, closed) = (AuthSchemes { every_sasl: Some("all".into()), ..schemes() }, schemes());
         let [bob, alice] = [closed.of_sasl("bob".into()), closed.of_certificate("CN=alice".into())].map(Identities::new);
         assert!(open.sasl_matches(&bob, "all") && !open.sasl_matches(&bob, "ann") && !open.sasl_matches(&alice, "all"));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_lists_are_checked_as_zookeeper_does() {
+    fn acl_entries_are_validated_as_in_zookeeper() {
         let cases = [
             ("x509", "cn=a, o=b", true),
             ("x509", "a", false),

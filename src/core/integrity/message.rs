@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_whole_messages_decode() {
+    fn only_complete_messages_decode() {
         let replies = [DigestReply::Abstains, DigestReply::Holds(None), DigestReply::Holds(Some(u128::MAX - 5))];
         let query = DigestMessage::Query { round: 3, position: LogPosition { zxid: Zxid::new(2, 9), chain: 1 << 100 } };
         for message in replies.map(|reply| DigestMessage::Reply { round: 4, reply }).into_iter().chain([query]) {

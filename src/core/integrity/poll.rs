@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn old_releases_are_not_asked_and_old_replies_do_not_count() {
+    fn old_releases_are_not_polled_and_stale_replies_are_ignored() {
         let mut poll = DigestPoll::default();
         poll.on_peer_up(2, version::NEWEST);
         poll.on_peer_up(3, version::LINK_EXTENSIONS);

@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_read_back_as_they_were() {
+    fn chunks_round_trip() {
         let disk = SimDisk::new(1);
         let large = vec![3; 3 << 20];
         let pointer = write(&disk, &[b"one", b"", &large, b"four"]);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_short_file_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let disk = SimDisk::new(1);
         let pointer = write(&disk, &[b"some state", b"and more"]);
         for at in 0..pointer.bytes {
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn the_zxid_is_parsed_from_the_file_name() {
         assert_eq!(zxid_of("snapshot.00000001000000ff"), Some(Zxid::new(1, 0xff)));
         assert_eq!((zxid_of("snapshot.1"), zxid_of("log.0000")), (None, None));
     }

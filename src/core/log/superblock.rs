@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_intact_copy_counts() {
+    fn the_newest_intact_copy_is_used() {
         let disk = SimDisk::new(1);
         assert_eq!(Superblock::read(&disk), Ok(None));
         first().write(&disk, 1).unwrap();
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_sequence_beside_a_lower_one_is_read() {
+    fn the_maximum_sequence_number_wins_over_a_lower_one() {
         let disk = SimDisk::new(1);
         let before = Superblock { sequence: u64::MAX - 1, ..first() };
         before.write(&disk, 1).unwrap();

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_newer_report_counts_and_only_until_the_log_has_caught_up() {
+    fn a_reported_membership_applies_only_if_newer_and_until_the_log_catches_up() {
         let own = members("server.1=a:1:2,server.2=b:1:2,version=5");
         let (older, newer) = (members("server.1=a:1:2,server.3=c:1:2,version=4"), members("server.1=a:1:2,server.4=d:1:2,version=6"));
         let mut roster = roster(&[], false, true, &own);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_file_counts_until_an_empty_server_has_caught_up() {
+    fn the_configuration_file_applies_until_an_empty_server_has_caught_up() {
         let replayed = members("server.1=a:1:2,server.2=b:1:2,version=1");
         let mut roster = roster(&[(4, "d")], false, false, &replayed);
         let view = ReplicationView { membership: Some(&replayed), has_history: true, ..ReplicationView::default() };
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_names_servers_until_it_lapses() {
+    fn a_requested_membership_adds_peers_until_it_lapses() {
         let (own, requested) = (members("server.1=a:1:2,server.2=b:1:2,version=5"), members("server.2=x:1:2,server.3=c:1:2"));
         let mut roster = roster(&[], false, true, &own);
         let view = ReplicationView { membership: Some(&own), ..ReplicationView::default() };

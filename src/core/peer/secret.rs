@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_of_a_secret_counts_and_none_is_not_an_empty_one() {
+    fn proofs_depend_on_every_secret_byte_and_no_secret_differs_from_an_empty_one() {
         let proof = |secret: PeerSecretKey| secret.prove("a", &[0; 32]);
         let new = |text: &[u8]| PeerSecretKey::new(text, None);
         assert_eq!(proof(new(b"one")), proof(new(b"one")));
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_secrets_one_is_enough() {
+    fn one_common_secret_is_enough_during_rotation() {
         let (old, both, new) = (PeerSecretKey::new(b"1", None), PeerSecretKey::new(b"2", Some(b"1")), PeerSecretKey::new(b"2", None));
         let meet = |one: &PeerSecretKey, other: &PeerSecretKey| {
             let proofs = one.prove("a", &[0; 32]).map(|proof| *proof.as_bytes());

@@ -312,7 +312,7 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_bit_is_noticed_and_nothing_wrong_comes_out(
+    fn a_corrupted_frame_is_never_delivered(
         messages in prop::collection::vec(any_message(), 1..6), at in any::<prop::sample::Index>(), bit in 0..8u32, piece in 1..20_000usize
     ) {
         let (mut from, to) = session();
@@ -350,7 +350,7 @@ fn frames_cannot_be_replayed_dropped_reordered_or_reflected() {
 }
 
 #[test]
-fn after_a_bad_frame_nothing_is_read_any_more() {
+fn no_frame_is_delivered_after_an_invalid_one() {
     let (mut from, to) = session();
     let mut receiver = FrameReceiver::new(to.receive);
     assert!(deliver(&mut receiver, &[1; 100], &[100]).1.is_some());

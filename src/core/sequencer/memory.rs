@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_announcement_decodes() {
+    fn only_a_complete_announcement_decodes() {
         let limits = MemoryLimits { tree_bytes: 3 << 20, peak_bytes: usize::MAX };
         let fields = &limits.encode().to_frame()[4..];
         assert_eq!(MemoryLimits::decode(fields), Ok(limits));

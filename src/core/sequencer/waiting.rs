@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn parked_requests_keep_their_order_and_go_with_their_server() {
+    fn parked_requests_keep_their_order_and_can_be_dropped_by_server() {
         let mut parked = ParkedRequests::default();
         [(1, "one"), (2, "three"), (1, "two")]
             .iter()

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn one_line_per_limit_and_second() {
+    fn each_limit_is_logged_at_most_once_per_second() {
         let mut throttle = LimitLogThrottle::default();
         assert_eq!(throttle.due(ClientLimit::Frame, 0), Some(0));
         assert_eq!(throttle.due(ClientLimit::Frame, 999), None);

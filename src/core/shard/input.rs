@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_out_in_order_and_are_seldom_moved() {
+    fn bytes_are_consumed_in_order_and_rarely_moved() {
         let mut input = InputBuffer::default();
         let all: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
         all.chunks(1000).for_each(|chunk| input.add(chunk));

@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn names_need_a_sync_of_their_own() {
+    fn a_new_file_needs_a_directory_fsync_to_survive() {
         let mut gone = 0;
         for seed in 0..20 {
             let disk = SimDisk::new(seed);
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_works_without_power() {
+    fn operations_fail_after_a_power_cut_until_power_on() {
         let disk = SimDisk::new(1);
         disk.strike(1, DiskFault::PowerCut);
         assert!(disk.create("a").is_err());

@@ -333,7 +333,7 @@ fn a_deletion_fires_once_and_removes_both_watches() {
 }
 
 #[test]
-fn a_new_watch_of_a_path_just_freed_is_a_new_watch() {
+fn a_new_watch_does_not_fire_for_a_just_freed_path() {
     let mut watches = Watches::new([0; 16]);
     watches.add("/a", ConnId(1), WatchKind::Data);
     assert_eq!(fire(&mut watches, "/a", 2).len(), 1);

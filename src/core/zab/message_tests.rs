@@ -52,7 +52,7 @@ fn samples() -> Vec<PeerMessage<'static>> {
 }
 
 #[test]
-fn messages_read_back() {
+fn messages_round_trip() {
     for message in samples() {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
@@ -91,7 +91,7 @@ fn wrong_counts_and_lengths_are_rejected() {
 }
 
 #[test]
-fn a_batch_may_come_in_a_buffer_of_its_own() {
+fn an_append_decodes_with_its_batch_in_a_separate_buffer() {
     let mut bytes = Vec::new();
     PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: None }.encode(&mut bytes);
     let whole = PeerMessage::Append { epoch: 5, committed: Zxid(3), round: 4, batch: Some(RawBatch::copy_of(b"not a batch")) };
@@ -102,7 +102,7 @@ fn a_batch_may_come_in_a_buffer_of_its_own() {
 }
 
 #[test]
-fn an_append_is_the_same_bytes_with_its_batch_beside_it() {
+fn an_append_with_a_shared_batch_encodes_to_the_same_bytes() {
     let mut builder = BatchBuilder::default();
     let txn = Txn { zxid: Zxid::begin(5), time_ms: 0, session: 0, origin: Origin::default(), op: Op::NewEpoch { leader: 1 } };
     builder.push(&txn).unwrap();
@@ -277,7 +277,7 @@ proptest! {
     }
 
     #[test]
-    fn noise_is_refused_or_a_message(fields in prop::collection::vec(any::<u8>(), 0..120), kind in KINDS) {
+    fn random_bytes_are_rejected_or_decode_canonically(fields in prop::collection::vec(any::<u8>(), 0..120), kind in KINDS) {
         refused_or_canonical(&fields);
         refused_or_canonical(&[&[kind], &fields[..]].concat());
     }
@@ -296,7 +296,7 @@ proptest! {
 }
 
 #[test]
-fn a_chunk_is_neither_empty_nor_longer_than_agreed() {
+fn empty_and_oversized_snapshot_chunks_are_rejected() {
     let chunk = |bytes: &[u8]| {
         let mut frame = Vec::new();
         PeerMessage::SnapshotChunk { epoch: 1, zxid: Zxid(2), offset: 3, bytes }.encode(&mut frame);

@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_gets_the_rest() {
+    fn a_follower_whose_log_is_a_prefix_gets_a_diff() {
         assert_eq!(plan(&leader(), &[p(1, 9), p(3, 5)]), SyncPlan::Diff);
         assert_eq!(plan(&leader(), &[p(1, 4)]), SyncPlan::Diff);
         assert_eq!(plan(&leader(), &[p(1, 9), p(3, 7), p(7, 0)]), SyncPlan::Diff);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_log_follows_from_the_start() {
+    fn a_log_that_starts_at_zero_needs_no_snapshot() {
         let from_zero = Positions::new([LogPosition::default(), p(1, 0)]);
         assert_eq!(plan(&from_zero, &[LogPosition::default()]), SyncPlan::Diff);
         assert_eq!(plan(&from_zero, &[LogPosition::default(), p(2, 0)]), SyncPlan::Trunc(LogPosition::default()));

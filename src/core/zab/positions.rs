@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn epochs_and_positions() {
+    fn positions_are_looked_up_truncated_and_trimmed() {
         let mut log = Positions::new([p(1, 4), p(1, 9), p(3, 0), p(3, 5), p(7, 0)]);
         assert_eq!(log.epochs(), [p(1, 9), p(3, 5), p(7, 0)]);
         assert_eq!((log.last_of(1), log.last_of(2), log.last_of(3), log.last_of(9)), (Some(p(1, 9)), None, Some(p(3, 5)), None));

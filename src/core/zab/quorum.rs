@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_and_weights() {
+    fn quorums_respect_groups_and_weights() {
         let voter = |server, group, weight| Voter { server, weight, group };
         let nine: Vec<Voter> = (1..=9).map(|s| voter(s, u64::from(s - 1) / 3, 1)).collect();
         let nine = Ensemble::new(nine, vec![]);

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peers_that_were_heard_must_overlap_every_quorum() {
+    fn the_reporting_peers_must_overlap_every_quorum() {
         let cases: [(u16, &[u16], bool); 6] =
             [(1, &[], true), (2, &[2], true), (3, &[3], false), (3, &[2, 3], true), (5, &[2, 3], false), (5, &[2, 3, 4], true)];
         for (voters, peers, votes) in cases {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_first_report_is_the_minimum() {
+    fn a_vote_requires_the_highest_zxid_that_peers_first_reported() {
         let mut guard = after_hearing(3, &[2, 3]);
         guard.on_report(2, Zxid(8), false);
         assert!(guard.permits(Zxid(3)) && !guard.permits(Zxid(2)));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_established_leader_is_enough() {
+    fn a_report_from_an_established_leader_is_enough() {
         let mut guard = after_hearing(5, &[]);
         guard.on_report(2, Zxid(7), true);
         assert!(guard.permits(Zxid(7)) && !guard.permits(Zxid(6)));

@@ -302,7 +302,7 @@ fn the_longer_log_leads_and_the_other_is_truncated() {
 }
 
 #[test]
-fn a_leader_without_a_quorum_gives_up_and_its_successor_takes_the_next_epoch() {
+fn a_leader_without_a_quorum_steps_down_and_its_successor_starts_a_new_epoch() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (old, _) = net.leader().unwrap();
@@ -354,7 +354,7 @@ fn a_leader_answers_while_it_renews_its_epoch() {
 /// This also holds for a non-voter: a candidate that was removed from the voters has promised a later epoch and could otherwise never
 /// follow.
 #[test]
-fn a_leader_renews_past_a_higher_promise() {
+fn a_leader_renews_its_epoch_above_a_higher_promised_epoch() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(500);
     let (leader, epoch) = net.leader().unwrap();
@@ -528,7 +528,7 @@ fn a_follower_reconnects_when_its_sync_stalls() {
 }
 
 #[test]
-fn a_vote_is_given_once_and_survives() {
+fn a_vote_is_persisted_before_it_is_sent_and_granted_once_per_epoch() {
     let mut net = ZabTestNet::new(3, 0, |_| ZabStartState::fresh(7));
     let call = |epoch| PeerMessage::NewEpoch {
         epoch,

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_disk_that_stays_slow_counts() {
+    fn only_a_persistently_slow_disk_extends_the_campaign_timeout() {
         let mut timeouts = defaults();
         let campaigns = [0, 5000, 500, 500, 0].map(|took_ms| {
             timeouts.on_disk_write(took_ms);

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn greetings_and_notifications_read_back() {
+    fn greetings_and_notifications_round_trip() {
         let greeting = ElectionGreeting { server: 5, address: "127.0.0.1:3888".into() };
         let bytes = greeting.encode();
         assert_eq!(bytes[..8], [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0]);

@@ -121,7 +121,7 @@ fn snapshots_of_every_kind() {
 }
 
 #[test]
-fn a_snapshot_is_not_whole_without_the_log() {
+fn a_fuzzy_snapshot_is_incomplete_without_its_log() {
     let (whole, _) = snapshot::read(&fuzzy().0["snapshot.1cb"][..]).unwrap().digest.unwrap();
     assert!(whole > Zxid(0x1cb), "{whole}");
     let cut_off = fuzzy().without("log.12f").without("log.1fb").load().err();
@@ -275,7 +275,7 @@ fn missing_transactions_are_reported() {
 }
 
 #[test]
-fn logs_without_a_snapshot_lead_to_the_same() {
+fn logs_without_a_snapshot_give_the_same_state() {
     let no_digest = files!("no-digest": "snapshot.0" "log.1" "log.31" "log.6d");
     for (disk, proven) in [(one_log(), true), (no_digest, false)] {
         let (with, without) = (disk.load().unwrap(), disk.without("snapshot.0").load().unwrap());
@@ -319,7 +319,7 @@ fn transactions_report_their_zxid() {
 }
 
 #[test]
-fn an_exported_snapshot_reads_back() {
+fn an_exported_snapshot_round_trips() {
     for disk in [one_log(), fuzzy()] {
         let history = disk.load().unwrap();
         let state = state_of(&history);

@@ -380,7 +380,7 @@ fn switch(seed: u64, proves: bool) -> Option<Vec<u32>> {
 }
 
 #[test]
-fn nothing_that_was_committed_is_lost() {
+fn no_committed_write_is_lost() {
     let (mut done, mut undone) = (0, 0);
     for seed in 0..3000 {
         match switch(seed, true) {
@@ -396,7 +396,7 @@ fn nothing_that_was_committed_is_lost() {
 
 /// Without waiting for a commit, the new servers can take over from a leader that has lost its quorum.
 #[test]
-fn without_the_proof_writes_are_lost() {
+fn skipping_the_proof_step_loses_writes() {
     assert!((0..3000).any(|seed| switch(seed, false).is_some_and(|lost| !lost.is_empty())));
 }
 

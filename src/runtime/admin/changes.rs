@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn methods_are_changes() {
+    fn http_methods_map_to_write_requests() {
         let cases = [
             ("POST", "/api/node", "path=%2Fa", "x", r#"15 "creates /a""#),
             ("POST", "/api/node", "path=/a&kind=container", "", r#"19 "creates /a""#),

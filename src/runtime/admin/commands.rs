@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_have_the_fields_of_zookeepers() {
+    fn responses_have_all_of_zookeepers_fields() {
         let captured: Map<String, Value> = serde_json::from_str(include_str!("../../../tests/golden/admin.json")).unwrap();
         let stats = leader();
         for (name, theirs) in &captured {
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_through_tls_are_listed_apart() {
+    fn tls_connections_are_listed_separately() {
         let connections = connections(&leader(), true);
         let count = |name: &str| connections[name].as_array().unwrap().len();
         assert_eq!((count("connections"), count("secure_connections")), (1, 1));

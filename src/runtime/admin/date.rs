@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates() {
+    fn dates_are_formatted_in_utc() {
         assert_eq!(date(0), "Thu Jan 01 00:00:00 UTC 1970");
         assert_eq!(date(951_782_400_000), "Tue Feb 29 00:00:00 UTC 2000");
         assert_eq!(date(1_795_548_562_534), "Tue Nov 24 19:29:22 UTC 2026");

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_wrong_when_nothing_is() {
+    fn healthy_servers_have_no_findings() {
         let (servers, listed) = three();
         let found = findings(&servers, &listed);
         assert_eq!((found.len(), verdict(&servers, &found).as_str()), (0, "Healthy: 3 servers are serving clients."));
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_does_not_answer_works() {
+    fn unresponsive_and_loading_servers_are_reported() {
         let (mut servers, _) = three();
         servers.iter_mut().for_each(|seen| (seen.status, seen.error) = (None, Some("no answer in time".into())));
         let found = findings(&servers, &[]);
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_nothing_else_matters_as_much() {
+    fn a_missing_leader_is_the_first_finding() {
         let (mut servers, listed) = three();
         for gone in [1, 2] {
             (servers[gone].status, servers[gone].error) = (None, Some("connection refused".into()));
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn who_must_not_lose_another_server_now_is_told() {
+    fn a_catching_up_follower_and_a_second_leader_are_reported() {
         let (mut servers, listed) = three();
         let behind = LearnerStatus { id: 3, is_voter: true, counts: true, synced: false, behind_txns: 40, fed_by: 0 };
         status(&mut servers[1]).learners = vec![behind];
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn health_is_the_first_thing_that_is_wrong() {
+    fn health_reports_the_most_severe_problem() {
         let learner = |counts, synced| LearnerStatus { id: 1, is_voter: true, counts, synced, behind_txns: 0, fed_by: 0 };
         let mut one = server(1, "follower");
         assert_eq!((health(&one, Some(&learner(true, true))).as_str(), health(&one, None).as_str()), ("well", "well"));
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_is_named_with_its_server() {
+    fn each_finding_names_its_server() {
         let (mut servers, listed) = three();
         let learner = |id, counts, behind_txns| LearnerStatus { id, is_voter: true, counts, synced: true, behind_txns, fed_by: 0 };
         status(&mut servers[1]).learners = vec![learner(1, false, 0), learner(3, true, 20_000)];

@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_those_of_a_real_server() {
+    fn responses_match_those_captured_from_zookeeper() {
         assert_eq!(ask("ruok", &stats()), captured!("ruok"));
         assert_eq!(ask("isro", &stats()), captured!("isro"));
         assert_eq!(ask("srvr", &stats()), captured!("srvr"));
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_those_of_a_real_server() {
+    fn watch_and_session_listings_match_those_captured_from_zookeeper() {
         let (first, second) = (0x100003a5b150000, 0x100003a5b150001);
         let mut stats = stats();
         stats.lists.watches = vec![(second, "/a/e1".into()), (second, "/a".into())];
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_has_the_names_of_a_real_server() {
+    fn envi_uses_zookeepers_keys() {
         let captured = captured!("envi");
         let names: Vec<&str> = captured.lines().map(|line| line.split('=').next().unwrap()).collect();
         let ours = ask("envi", &stats());
@@ -522,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_of_cores_add_up() {
+    fn per_core_latencies_are_merged() {
         let mut all = Latency::default();
         all.merge(Latency { min_ms: 2, max_ms: 4, sum_ms: 6, count: 2 });
         all.merge(Latency::default());
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn words_and_whitelists() {
+    fn commands_and_whitelists_are_parsed() {
         let bytes = |word| argument_bytes(word, b"\0\x02/appendix");
         assert_eq!((bytes(*b"stmk"), bytes(*b"ruok"), bytes(STATUS)), (Some(8), Some(0), Some(0)));
         assert_eq!((bytes(WATCHERS), argument_bytes(WATCHERS, b"\0")), (Some(4), Some(2)));

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_read_back() {
+    fn the_membership_text_is_parsed() {
         let text = "server.1=zk1:2888:3888:participant;0.0.0.0:2181\nserver.12=[fe80::1]:2888:3888:observer\nversion=0";
         let found = servers(text);
         assert_eq!((found.len(), found[0].client_address.as_deref()), (2, Some("0.0.0.0:2181")));

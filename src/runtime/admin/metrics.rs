@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_sees_each_name_once_with_its_kind() {
+    fn each_prometheus_metric_has_one_type_line() {
         let text = prometheus(&leader());
         let kinds: Vec<&str> = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
         let mut unique = kinds.clone();

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_heaviest_come_first_and_old_ones_go() {
+    fn entries_are_sorted_by_load_and_old_samples_expire() {
         let mut heaviest = TopTracker::default();
         heaviest.tick(
             2000,
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn many_names_do_not_pile_up() {
+    fn the_number_of_tracked_names_is_bounded() {
         let mut heaviest = TopTracker::default();
         let many = (0..10_000).map(|n| sample(&format!("/n{n}"), "10.0.0.1", f64::from(1 + n % 100)));
         heaviest.tick(0, many, Vec::new());

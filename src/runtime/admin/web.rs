@@ -357,14 +357,14 @@ mod tests {
     }
 
     #[test]
-    fn paths_in_queries_are_read_back() {
+    fn query_parameters_are_percent_decoded() {
         let page = Page::of("/api/children", "path=%2Fa%20b%2F%C3%A9&after=x%26y&limit=7", "/commands").unwrap();
         let Page::Tree(lookup) = page else { panic!("expected a tree lookup") };
         assert_eq!(lookup, TreeLookup::Children { path: "/a b/é".into(), after: "x&y".into(), limit: 7 });
     }
 
     #[test]
-    fn downloads() {
+    fn download_routes_are_parsed() {
         let of = |path: &str, query: &str| match Page::of(path, query, "/commands") {
             Some(Page::Download(what)) => Some(what),
             _ => None,

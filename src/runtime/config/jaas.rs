@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_logs_in_as_its_section_says() {
+    fn the_client_login_comes_from_the_named_section() {
         let login = |section: &str| client_login(&format!("Server {{ }}; Client {{ {section} }};"), "Client");
         let bob = login(r#"a.b.DigestLoginModule required username="bob" password="secret";"#).unwrap();
         assert_eq!((&bob, format!("{bob:?}")), (&"bob:secret".parse().unwrap(), "bob".into()));
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_found_by_line() {
+    fn syntax_errors_report_their_line() {
         for (text, line) in
             [("Server", 1), ("Server {\n a b\n x }", 3), ("Server { a b x=\"1\n\"; };", 2), ("Server { };\n;", 2), ("S { a b; }", 1)]
         {

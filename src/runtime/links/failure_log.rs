@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_given_once_a_minute_and_again_after_good_news() {
+    fn a_failure_is_logged_once_a_minute_and_again_after_a_reset() {
         let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
         let (one, two) = (LinkFailureSource::Server(1), LinkFailureSource::Server(2));
         let (refused, late) =
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn invented_reasons_are_cut_off_and_keep_no_other_quiet() {
+    fn incoming_failures_are_capped_and_do_not_suppress_other_sources() {
         let (mut complaints, now) = (LinkFailureThrottle::default(), Instant::now());
         let unknown = |number| LinkFailureKind::from(&LinkFailure::Refused(HandshakeRefusal::Unknown(number)));
         let from_one = (0..10_000).filter(|number| complaints.is_due(visitor(1), unknown(*number), now)).count();

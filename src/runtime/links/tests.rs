@@ -110,7 +110,7 @@ fn reserve_port() -> (Socket, SocketAddr) {
 }
 
 #[test]
-fn servers_find_each_other_and_again_when_the_link_is_lost() {
+fn peers_connect_and_reconnect_after_a_lost_link() {
     for shared in [secret("a secret of the ensemble"), None] {
         let one = start(config(1, &[(2, 1)], shared.clone()));
         let two = start(config(2, &[(1, one.port())], shared));
@@ -127,7 +127,7 @@ fn servers_find_each_other_and_again_when_the_link_is_lost() {
 }
 
 #[test]
-fn a_server_that_starts_later_and_one_that_starts_again_are_found() {
+fn a_peer_is_connected_after_a_late_start_and_after_a_restart() {
     let (_reserved, address) = reserve_port();
     let port = address.port();
     let two = start(config(2, &[(1, port)], None));
@@ -158,7 +158,7 @@ fn a_server_that_starts_wakes_the_dialler_of_its_peer() {
 }
 
 #[test]
-fn who_does_not_belong_is_refused_and_who_does_gets_in_all_the_same() {
+fn a_wrong_secret_id_or_cluster_is_rejected_and_a_valid_peer_still_connects() {
     let one = start(config(1, &[(2, 1), (3, 1)], secret("the right one, long enough")));
     let wrong = start(config(2, &[(1, one.port())], secret("the wrong one, long enough")));
     let none = start(config(2, &[(1, one.port())], None));
@@ -179,7 +179,7 @@ fn who_does_not_belong_is_refused_and_who_does_gets_in_all_the_same() {
 }
 
 #[test]
-fn certificates_let_servers_in_whose_host_they_name() {
+fn a_peer_needs_a_valid_certificate_for_its_host() {
     let with = |server, peers: &[(u16, u16)], file| {
         start(PeerConnectorConfig { credentials: SharedPeerCredentials::new(certified(file)), ..config(server, peers, None) })
     };
@@ -195,7 +195,7 @@ fn certificates_let_servers_in_whose_host_they_name() {
 }
 
 #[test]
-fn a_secret_changes_on_one_server_after_the_other() {
+fn the_secret_can_be_rotated_one_server_at_a_time() {
     let [old, new] = ["the old secret of the ensemble", "the new secret of the ensemble"].map(str::as_bytes);
     let one = start(config(1, &[(2, 1)], Some(PeerSecretKey::new(old, None))));
     let two = start(config(2, &[(1, one.port())], Some(PeerSecretKey::new(old, None))));
@@ -212,7 +212,7 @@ fn a_secret_changes_on_one_server_after_the_other() {
 }
 
 #[test]
-fn an_identity_that_was_taken_on_later_counts() {
+fn a_cluster_id_adopted_after_startup_is_enforced() {
     let identity = Arc::new(SharedClusterState::new(cluster_state(0, false)));
     let (sender, come) = mpsc::channel();
     let links = PeerConnector::start(config(1, &[(2, 1)], None), identity.clone(), move |link| drop(sender.send(link))).unwrap();
@@ -227,7 +227,7 @@ fn an_identity_that_was_taken_on_later_counts() {
 }
 
 #[test]
-fn garbage_is_cut_off_and_told_nothing() {
+fn garbage_input_closes_the_connection_without_a_response() {
     let one = start(config(1, &[(2, 1)], secret("a secret of the ensemble")));
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0xff; 4096], b"ruok"] {
         let mut stream = one.stranger();
@@ -285,7 +285,7 @@ fn all_addresses_of_a_server_are_tried() {
 }
 
 #[test]
-fn without_a_secret_only_this_machine_is_talked_to() {
+fn listening_fails_on_a_wildcard_address_without_a_secret_or_on_a_used_port() {
     let mut open = config(1, &[], None);
     open.listen.push("0.0.0.0:0".parse().unwrap());
     let refused = PeerConnector::start(open, Arc::new(SharedClusterState::new(cluster_state(0, false))), |_| {}).err().unwrap().to_string();

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_server_on_the_port_is_refused_by_name() {
+    fn bind_errors_name_the_address_and_the_cause() {
         let first = TcpListenSocket::bind(any_port("127.0.0.1")).unwrap();
         first.listen(16).unwrap();
         let second = TcpListenSocket::bind(first.address()).and_then(|second| second.listen(16));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_connect_by_both_protocols() {
+    fn clients_connect_over_ipv4_and_ipv6() {
         for host in ["127.0.0.1", "[::1]"] {
             let Ok(listener) = TcpListenSocket::bind(any_port(host)) else { continue };
             listener.listen(16).unwrap();

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_runs_somewhere_and_may_open_files() {
+    fn cpu_affinity_and_resource_limits_can_be_read_and_set() {
         let cpus = allowed_cpus();
         std::thread::spawn(move || {
             stay_on(&cpus[..1]).unwrap();

@@ -120,13 +120,13 @@ pub mod tests {
     }
 
     #[test]
-    fn cores_before_siblings_and_one_socket_before_the_next() {
+    fn cpus_are_ordered_by_socket_with_hyperthread_siblings_last() {
         assert_eq!(machine(2, 6, 12).best_first(0), [0, 2, 4, 1, 3, 5, 8, 10, 7, 9, 11, 6]);
         assert_eq!(machine(2, 6, 12).best_first(4), [2, 4, 0, 1, 3, 5, 6, 10, 7, 9, 11, 8]);
     }
 
     #[test]
-    fn threads_go_near_the_interrupts_and_not_onto_them() {
+    fn the_socket_with_interrupts_is_preferred_and_its_interrupt_core_comes_last() {
         let mut machine = machine(2, 6, 12);
         machine.cpus[7].interrupts = 1000;
         assert_eq!(machine.best_first(0)[..6], [3, 5, 1, 0, 2, 4]);
@@ -134,7 +134,7 @@ pub mod tests {
     }
 
     #[test]
-    fn only_interrupts_of_devices_count() {
+    fn only_device_interrupts_are_counted() {
         let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
         assert_eq!(device_interrupts(text), BTreeMap::from([(0, 5), (2, 30)]));
         assert!(device_interrupts("").is_empty());

@@ -186,7 +186,7 @@ fn violates<T>(id: &str, case: &mut CheckerFixture, wrong: impl FnOnce(&mut Chec
 }
 
 #[test]
-fn the_order_of_transactions() {
+fn transaction_order_is_checked() {
     let mut case = CheckerFixture::open();
     violates("A7", &mut case, |c| c.commit_at(Zxid(3), Origin::default(), 0, Op::NewEpoch { leader: 1 }));
     let mut case = CheckerFixture::open();
@@ -198,7 +198,7 @@ fn the_order_of_transactions() {
 }
 
 #[test]
-fn the_whole_state() {
+fn the_whole_state_is_compared_with_the_model() {
     let mut case = CheckerFixture::open();
     case.make("/a", 1);
     let state_with = |path: &str| {
@@ -215,7 +215,7 @@ fn the_whole_state() {
 }
 
 #[test]
-fn results_of_writes() {
+fn write_results_are_checked() {
     let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     violates("E1", &mut case, |c| c.commit(0, 1, Op::Error { code: Code::NO_NODE }));
@@ -239,7 +239,7 @@ fn results_of_writes() {
 }
 
 #[test]
-fn the_order_of_one_client() {
+fn fifo_client_order_is_checked() {
     let mut case = CheckerFixture::open();
     let first = case.send(0, create("/a"));
     let second = case.send(0, create("/b"));
@@ -282,7 +282,7 @@ fn reads_are_exact() {
 }
 
 #[test]
-fn at_most_once() {
+fn a_write_commits_at_most_once() {
     let mut case = CheckerFixture::open();
     case.send(0, create("/a"));
     let zxid = case.commit(0, 1, created("/a", 0, 1));
@@ -302,7 +302,7 @@ fn at_most_once() {
 }
 
 #[test]
-fn sequential_names() {
+fn sequential_names_are_checked() {
     let sequential = |case: &mut CheckerFixture, name: &str, creates| {
         case.send(0, create_as("/s-", CreateMode::PersistentSequential));
         case.commit(0, 1, created(name, 0, creates));
@@ -316,7 +316,7 @@ fn sequential_names() {
 }
 
 #[test]
-fn sessions_end_for_good() {
+fn an_ended_session_stays_ended() {
     let expired = |case: &mut CheckerFixture| {
         case.now_ms = 10_000;
         case.commit_as(Origin::default(), 1, Op::CloseSession)
@@ -358,7 +358,7 @@ fn sessions_end_for_good() {
 }
 
 #[test]
-fn sessions_end_in_time() {
+fn sessions_expire_neither_early_nor_late() {
     let mut case = CheckerFixture::open();
     case.now_ms = 3000;
     case.send(0, SimRequest::Ping);
@@ -385,7 +385,7 @@ fn sessions_end_in_time() {
 }
 
 #[test]
-fn a_session_that_moved_is_gone_from_where_it_was() {
+fn a_moved_session_is_not_served_on_its_old_connection() {
     let moved = |case: &mut CheckerFixture| {
         let link = case.connect(1);
         let zxid = case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
@@ -409,7 +409,7 @@ fn a_session_that_moved_is_gone_from_where_it_was() {
 }
 
 #[test]
-fn events_of_one_shot_watches() {
+fn one_shot_watch_events_are_checked() {
     let watched = || {
         let mut case = CheckerFixture::open();
         let zxid = case.make("/a", 1);
@@ -433,7 +433,7 @@ fn events_of_one_shot_watches() {
 }
 
 #[test]
-fn events_of_persistent_watches() {
+fn persistent_watch_events_are_checked() {
     let watched = |mode| {
         let mut case = CheckerFixture::open();
         let zxid = case.make("/a", 1);
@@ -466,7 +466,7 @@ fn events_of_persistent_watches() {
 }
 
 #[test]
-fn events_need_permission() {
+fn watch_events_need_read_permission() {
     let mut case = CheckerFixture::open();
     let zxid = case.checker.observed();
     let xid = case.send(0, SimRequest::AddWatch { path: "/".into(), mode: 1 });

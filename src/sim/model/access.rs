@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_stored_and_compared_as_the_contract_says() {
+    fn acls_are_stored_and_checked_as_specified() {
         let me = [id("ip", "10.1.2.3"), id("digest", "bob:h")];
         assert_eq!(stored(&[acl(3, "auth", "x"), acl(3, "auth", "x")], &me).unwrap(), [acl(3, "digest", "bob:h")]);
         for bad in [acl(1, "auth", ""), acl(1, "world", "all"), acl(1, "ip", "10.0.0.0/33"), acl(1, "digest", "u:"), acl(1, "sasl", "a")] {

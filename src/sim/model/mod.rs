@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_read_until_it_is_forgotten() {
+    fn past_states_are_readable_until_they_are_discarded() {
         let mut model = Model::new();
         for (zxid, ask) in [
             (1, create("/a")),
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_multi_that_fails_leaves_nothing() {
+    fn a_failed_multi_changes_nothing() {
         let mut model = Model::new();
         assert!(model.create_session(7, 1000, [0; 16]));
         model.begin(Zxid(1), 1);

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_back_and_every_cut_is_noticed() {
+    fn records_round_trip_and_truncated_ones_are_rejected() {
         for extension in all() {
             let (mut body, op) = (Vec::new(), extension.opcode());
             extension.encode(&mut body);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_keepers_clients() {
+    fn the_encoding_matches_clickhouse_keeper_clients() {
         let bytes = |at: usize| {
             let mut body = Vec::new();
             all()[at].encode(&mut body);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_place_in_a_multi_or_a_multi_read() {
+    fn multi_and_multi_read_accept_only_their_own_extensions() {
         for extension in all() {
             let op = extension.opcode();
             let raw = MultiOps::encode_ops(&[Request::Extension(extension)]);

@@ -34,7 +34,7 @@ fn fails_or_is_complete(disk: &SimDisk, model: &LogModel, what: &str) -> bool {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_the_log_is_found() {
+fn a_flipped_bit_anywhere_in_the_log_is_detected() {
     let (disk, model) = settled_log(2, 90);
     let slots = inspect(&disk).unwrap().superblock.slots;
     let mut refused = 0;
@@ -49,7 +49,7 @@ fn a_flipped_bit_anywhere_in_the_log_is_found() {
 }
 
 #[test]
-fn a_block_that_reads_as_zero_is_found() {
+fn a_zeroed_block_is_detected() {
     let (disk, model) = settled_log(3, 90);
     let slots = inspect(&disk).unwrap().superblock.slots;
     let mut refused = 0;
@@ -122,7 +122,7 @@ fn no_single_misdirected_write_loses_more_than_a_last_batch_without_a_mark() {
 }
 
 #[test]
-fn a_missing_or_short_segment_is_found() {
+fn a_missing_or_truncated_segment_is_detected() {
     let (disk, model) = settled_log(2, 60);
     for slot in 0..inspect(&disk).unwrap().superblock.slots {
         let copy = disk.fork();

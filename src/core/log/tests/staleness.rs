@@ -8,7 +8,7 @@ use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{CONFIG, SEGMENT_BYTES};
 
 #[test]
-fn segments_that_an_old_superblock_does_not_count_are_part_of_the_log() {
+fn segments_missing_from_a_stale_superblock_are_recovered() {
     let disk = SimDisk::new(1);
     let (journal, ends) = log(&disk, SEGMENT_BYTES, LogConfig { slots: 12, ..CONFIG }, 22, 5000);
     let current = Superblock { promised_epoch: u32::MAX, ..journal.superblock().successor() };

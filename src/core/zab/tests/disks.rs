@@ -80,7 +80,7 @@ fn a_stalled_log_is_detected() {
 }
 
 #[test]
-fn a_replaced_disk_follows_and_does_not_count() {
+fn a_server_with_a_replaced_disk_follows_but_is_excluded_from_quorums() {
     let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
     let mut net = ZabTestNet::new(3, 0, |id| {
         if id == 1 {
@@ -105,7 +105,7 @@ fn a_replaced_disk_follows_and_does_not_count() {
 }
 
 #[test]
-fn a_replaced_disk_counts_again_after_admission() {
+fn a_server_with_a_replaced_disk_joins_quorums_after_admission() {
     let history = [LogPosition::default(), batch(Zxid::begin(1), 0, Zxid::ZERO).position()];
     let mut net = ZabTestNet::new(3, 0, |id| {
         if id == 1 {

@@ -8,7 +8,7 @@ fn follows(net: &mut ZabTestNet, server: u16, leader: u16) -> bool {
 }
 
 #[test]
-fn parts_of_a_message_are_signs_of_life() {
+fn partial_messages_count_as_heartbeats() {
     let (mut net, leader, epoch, others) = led(500);
     net.cut = BTreeSet::from([leader]);
     for _ in 0..30 {
@@ -51,7 +51,7 @@ fn a_follower_that_left_a_live_leader_backs_off_for_a_while() {
 }
 
 #[test]
-fn a_local_stall_is_not_the_silence_of_peers() {
+fn a_local_stall_does_not_time_out_peers() {
     let (mut net, leader, epoch, others) = led(500);
     for now_ms in (0..=500).step_by(50).chain([5000]) {
         (1..=3).for_each(|server| net.zab(server).begin_iteration(now_ms));
@@ -73,7 +73,7 @@ fn a_leader_steps_down_for_its_disk_only_if_the_others_are_faster() {
 }
 
 #[test]
-fn a_large_request_excuses_a_pause_of_the_leader_for_a_while() {
+fn a_large_request_temporarily_extends_the_leader_timeout() {
     let (mut net, leader, epoch, others) = led(500);
     let keeps_leader_for = |net: &mut ZabTestNet, ms| {
         net.cut = BTreeSet::from([leader]);

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshots_leave_half_for_the_log() {
+    fn snapshots_leave_half_of_the_reserve_for_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = DiskReserve::new(dir.path(), 1 << 20);
         assert!(!reserve.is_in_use() && std::fs::read_dir(dir.path()).unwrap().count() == 0);
