@@ -209,13 +209,13 @@ fn recover_names_the_corruption_and_the_loss() {
         let output = command.args(["recover", "--show", "--data-dir"]).arg(dir.path()).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
     };
-    assert_eq!(recover().0, 1, "a running server has the directory");
+    assert_eq!(recover().0, 1, "a running server locks the directory");
     assert!(server.terminate().0.success());
     let (code, text) = recover();
     assert!(code == 0 && text.starts_with("sound: no snapshot and the log up to zxid 0x"), "{text}");
     let log = dir.path().join("log.0000");
     let mut bytes = std::fs::read(&log).unwrap();
-    let at = bytes.windows(4).position(|w| w == b"/n10").expect("the path stands in the log");
+    let at = bytes.windows(4).position(|w| w == b"/n10").expect("the log contains the path");
     bytes[at] ^= 1;
     std::fs::write(&log, bytes).unwrap();
     let (code, text) = recover();

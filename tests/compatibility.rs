@@ -37,7 +37,7 @@ fn missing(column: &str, files: &BTreeMap<&str, String>) -> Vec<String> {
         short = if before.is_empty() { short } else { before.trim() };
         let found = match behind.strip_prefix(" in ") {
             Some(file) => defines(&text(file), name),
-            None => defines(files.get(short).unwrap_or_else(|| panic!("{short:?} is no short name: {entry}")), name),
+            None => defines(files.get(short).unwrap_or_else(|| panic!("{short:?} is not a known abbreviation: {entry}")), name),
         };
         if !found {
             missing.push(entry.to_owned());
@@ -59,7 +59,7 @@ fn every_trap_has_its_row_and_every_test_exists() {
         let columns: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
         let [name, _, shown] = columns[..] else { panic!("three columns: {row}") };
         assert_eq!(missing(shown, &files), Vec::<String>::new(), "{name}");
-        assert!(shown.contains('`'), "{name} is shown by nothing");
+        assert!(shown.contains('`'), "{name} names no test");
         if name.starts_with('T') {
             traps.push(name.to_owned());
         }
@@ -82,7 +82,7 @@ fn every_trap_cited_in_the_code_has_a_row() {
             if entry.is_dir() {
                 visit(&entry, found);
             } else if entry.extension().is_some_and(|e| e == "rs") {
-                found.push(fs::read_to_string(&entry).expect("source is text"));
+                found.push(fs::read_to_string(&entry).expect("source files are UTF-8"));
             }
         }
     }

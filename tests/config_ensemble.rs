@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 /// A temporary directory for `myid` and the configuration files.
-struct Place(TempDir);
+struct ConfigDir(TempDir);
 
-impl Place {
-    fn with_id(id: &str) -> Place {
-        let place = Place(TempDir::new().unwrap());
+impl ConfigDir {
+    fn with_id(id: &str) -> ConfigDir {
+        let place = ConfigDir(TempDir::new().unwrap());
         place.write("myid", id);
         place
     }
@@ -61,7 +61,7 @@ const THREE: &str = "server.1=127.0.0.1:2888:3888\nserver.2=localhost:2889:3889\
 
 #[test]
 fn three_servers_on_this_machine() {
-    let place = Place::with_id("2\n");
+    let place = ConfigDir::with_id("2\n");
     let loaded = place.zoo(&format!("clientPort=2182\ninitLimit=10\nsyncLimit=5\n{THREE}")).unwrap();
     let all =
         ["server.1=127.0.0.1:2888:3888:participant", "server.2=localhost:2889:3889:participant", "server.3=[::1]:2890:3890:participant"];
@@ -77,7 +77,7 @@ fn three_servers_on_this_machine() {
 
 #[test]
 fn roles_client_ports_and_several_addresses() {
-    let place = Place::with_id("3");
+    let place = ConfigDir::with_id("3");
     let text = "server.1=127.0.0.1:1:2:participant;2181\nserver.2=127.0.0.1:2:2:PARTICIPANT;localhost:2182;2282\n\
                 server.3=127.0.0.1:3:3:observer|127.0.0.2:3:3:observer;127.0.0.9:2183\npeerType=participant\n";
     let loaded = place.zoo(text).unwrap();
@@ -102,7 +102,7 @@ fn roles_client_ports_and_several_addresses() {
 
 #[test]
 fn groups_and_weights() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let servers: String = (1..=7).map(|n| format!("server.{n}=127.0.0.1:{n}:9{}\n", if n == 7 { ":observer" } else { "" })).collect();
     let loaded = place.zoo(&format!("group.1=1:2\ngroup.5=3:4\ngroup.9=5:6\nweight.2=0\nweight.3=7\n{servers}")).unwrap();
     let shape: Vec<_> = ensemble(&loaded).servers.iter().map(|s| (s.group, s.weight)).collect();
@@ -114,7 +114,7 @@ fn groups_and_weights() {
 
 #[test]
 fn a_single_server_is_an_ensemble_if_standalone_is_disabled() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let one = "clientPort=2181\nserver.1=127.0.0.1:2888:3888\n";
     assert!(place.zoo(one).unwrap().config.ensemble.is_none());
     let loaded = place.zoo(&format!("{one}standaloneEnabled=false\n")).unwrap();
@@ -125,7 +125,7 @@ fn a_single_server_is_an_ensemble_if_standalone_is_disabled() {
 
 #[test]
 fn servers_are_read_from_the_dynamic_file() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let dynamic = place.write("zoo.cfg.dynamic.100000000", THREE);
     let text = format!("standaloneEnabled=false\nreconfigEnabled=true\ndynamicConfigFile={}\n", dynamic.display());
     assert_eq!(ensemble(&place.zoo(&text).unwrap()).servers.len(), 3);
@@ -169,7 +169,7 @@ fn errors_in_a_zoo_cfg_are_reported() {
             "zoo.cfg:4: quorum.auth.learnerRequireSasl: peers do not use SASL; authenticate them with a shared secret",
         ),
     ];
-    let place = Place::with_id("5");
+    let place = ConfigDir::with_id("5");
     for (text, want) in cases {
         let line = place.line(place.zoo(text).expect_err(text));
         assert!(line.starts_with(want), "{line}\nwanted\n{want}");
@@ -181,7 +181,7 @@ fn errors_in_a_zoo_cfg_are_reported() {
 
 #[test]
 fn non_loopback_peers_need_a_secret() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let far = "server.1=127.0.0.1:1:2\nserver.2=10.0.0.2:1:2\nserver.3=zk3.example.com:1:2\n";
     let line = place.line(place.zoo(far).unwrap_err());
     assert!(
@@ -199,8 +199,8 @@ fn non_loopback_peers_need_a_secret() {
     let loaded = with(SECRET, 0o600).unwrap();
     let secret = ensemble(&loaded).secret.as_ref().unwrap();
     assert_eq!(secret.bytes(), SECRET.trim_end().as_bytes());
-    assert!(!format!("{:?} {}", loaded.config, loaded.config.to_toml()).contains("Zm91"), "it is never shown");
-    assert!(with(SECRET, 0o640).is_ok(), "a group may share it");
+    assert!(!format!("{:?} {}", loaded.config, loaded.config.to_toml()).contains("Zm91"), "the secret must not be printed");
+    assert!(with(SECRET, 0o640).is_ok(), "a group-readable secret is accepted");
     let line = place.line(with(SECRET, 0o604).unwrap_err());
     assert_eq!(line, "zoo.cfg:2: the peer secret peer.secret is accessible to all users; run `chmod o= peer.secret`");
     let line = place.line(with("0123456789012345678901234567890\n", 0o600).unwrap_err());
@@ -214,7 +214,7 @@ fn non_loopback_peers_need_a_secret() {
 /// Covers the `ssl.quorum.*` keys of a zoo.cfg.
 #[test]
 fn quorum_tls_settings_are_loaded_and_validated() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let far = "server.1=localhost:1:2\nserver.2=10.0.0.2:1:2\nserver.3=10.0.0.3:1:2\n";
     let tls = |file: &str| format!("{}/tests/tls/{file}", env!("CARGO_MANIFEST_DIR"));
     let stores = |own: &str| format!("ssl.quorum.keyStore.location={}\nssl.quorum.trustStore.location={}\n", tls(own), tls("ca.pem"));
@@ -243,7 +243,7 @@ fn quorum_tls_settings_are_loaded_and_validated() {
 
 #[test]
 fn servers_in_toml() {
-    let place = Place::with_id("4");
+    let place = ConfigDir::with_id("4");
     let text = "[client]\nport = 5\n[replication]\nelection_timeout_ms = 900\nheartbeat_ms = 300\nleaderless_ms = 1800\nlinearizable_reads = true\nread_only_mode = true\n\
                 [[ensemble.servers]]\nid = 4\nhost = \"localhost\"\nweight = 2\ngroup = 1\nothers = [\"[::1]:7:8\"]\n\
                 [[ensemble.servers]]\nid = 2\nhost = \"::1\"\npeer_port = 2_889\nobserver = true\nclient_address = \"localhost\"\nclient_port = 1\n";
@@ -258,9 +258,9 @@ fn servers_in_toml() {
     assert_eq!((config.replication.election_timeout_ms, config.replication.heartbeat_ms, config.client.port), (900, 300, 5));
     assert!(config.replication.linearizable_reads && config.replication.read_only_mode);
     let again = place.load(place.write("again.toml", &config.to_toml())).unwrap().config;
-    assert_eq!(&again, config, "what --check prints loads again");
+    assert_eq!(&again, config, "the output of --check round-trips");
     let one = place.toml("[[ensemble.servers]]\nid = 4\nhost = \"zk.example.com\"\nclient_port = 7\n").unwrap().config;
-    assert_eq!((one.ensemble, one.server.id, one.client.port), (None, 4, 7), "one server is no ensemble");
+    assert_eq!((one.ensemble, one.server.id, one.client.port), (None, 4, 7), "a single server is standalone");
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn errors_in_toml_are_reported() {
             "f.toml:3: replication.election_timeout_ms: bad value \"99\", allowed: 100 to",
         ),
     ];
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     for (text, want) in cases {
         let line = place.line(place.toml(&text).expect_err(&text));
         assert!(line.starts_with(want), "{line}\nwanted\n{want}");
@@ -302,7 +302,7 @@ fn errors_in_toml_are_reported() {
 
 #[test]
 fn unusual_memberships_cause_warnings() {
-    let place = Place::with_id("1");
+    let place = ConfigDir::with_id("1");
     let told = |voters: usize, more: &str| {
         let servers: String = (1..=voters).map(|n| format!("server.{n}=localhost:{n}:1\n")).collect();
         place.zoo(&format!("{servers}{more}")).unwrap().warnings.into_iter().skip(1).collect::<Vec<_>>()

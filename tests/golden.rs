@@ -54,7 +54,7 @@ fn read_lines(path: &Path) -> Vec<Line> {
             '~' => Kind::OddRequest,
             '<' => Kind::Reply,
             '!' => Kind::Closed,
-            sign => panic!("{name}:{}: what is '{sign}'?", at + 1),
+            sign => panic!("{name}:{}: unknown line marker '{sign}'", at + 1),
         };
         lines.push(Line { place: format!("{name}:{} ({note})", at + 1), conn, kind, frame: unhex(hex) });
     }
@@ -71,7 +71,7 @@ fn scenarios() -> Vec<Vec<Line>> {
 }
 
 /// A request whose response has not been read yet.
-struct Asked {
+struct PendingRequest {
     op: i32,
     decoded: Result<(), RequestDecodeError>,
 }
@@ -82,7 +82,7 @@ struct Conversation {
     /// Whether the connect request had the read-only field. `None` before the handshake.
     read_only_field: Option<bool>,
     established: bool,
-    asked: HashMap<i32, Asked>,
+    pending: HashMap<i32, PendingRequest>,
 }
 
 impl Conversation {
@@ -101,7 +101,7 @@ impl Conversation {
             assert_eq!(again, line.frame, "{}: {request:?}", line.place);
         }
         let xid = if op == opcode::PING { xids::PING } else { xid };
-        self.asked.insert(xid, Asked { op, decoded: request.map(drop) });
+        self.pending.insert(xid, PendingRequest { op, decoded: request.map(drop) });
     }
 
     fn connect_request(&mut self, line: &Line, frame: &[u8]) {
@@ -131,8 +131,8 @@ impl Conversation {
         match header.xid {
             xids::NOTIFICATION => event(line, &header, reader),
             xid => {
-                let asked = self.asked.remove(&xid).unwrap_or_else(|| panic!("{}: nobody asked for xid {xid}", line.place));
-                answer(line, &header, reader, &asked);
+                let pending = self.pending.remove(&xid).unwrap_or_else(|| panic!("{}: no pending request has xid {xid}", line.place));
+                check_response(line, &header, reader, &pending);
             }
         }
     }
@@ -151,10 +151,10 @@ fn event(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>) {
     assert_eq!(again, line.frame, "{}: {event:?}", line.place);
 }
 
-fn answer(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, asked: &Asked) {
-    check_error(line, header, asked);
+fn check_response(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, pending: &PendingRequest) {
+    check_error(line, header, pending);
     // An error is followed by a record only if the client sent writes in a multiRead.
-    if asked.op == SASL || header.err != Code::OK && asked.op == opcode::MULTI_READ {
+    if pending.op == SASL || header.err != Code::OK && pending.op == opcode::MULTI_READ {
         return;
     }
     let mut again = Vec::new();
@@ -162,17 +162,17 @@ fn answer(line: &Line, header: &ReplyHeader, mut reader: JuteReader<'_>, asked: 
         response::reply(&mut again, header.xid, header.zxid.into(), header.err);
         return assert_eq!(again, line.frame, "{}", line.place);
     }
-    let record = Response::decode(asked.op, &mut reader).unwrap_or_else(|e| panic!("{}: {e}", line.place));
-    assert!(reader.rest().is_empty(), "{}: {record:?} leaves bytes", line.place);
+    let record = Response::decode(pending.op, &mut reader).unwrap_or_else(|e| panic!("{}: {e}", line.place));
+    assert!(reader.rest().is_empty(), "{}: trailing bytes after {record:?}", line.place);
     let mark = response::begin_reply(&mut again, header.xid, header.zxid.into(), Code::OK);
     record.encode(&mut again);
     response::end_frame(&mut again, mark);
     assert_eq!(again, line.frame, "{}: {record:?}", line.place);
-    refused_multi(line, header, &record);
+    check_failed_multi(line, header, &record);
 }
 
 /// Checks that the server's encoder produces the same response to a failed multi from its error codes.
-fn refused_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
+fn check_failed_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
     let Response::Multi(results) = record else { return };
     let codes: Vec<Code> = results.iter().filter_map(|r| r.result.as_ref().err().copied()).collect();
     if !results.is_empty() && codes.len() == results.len() {
@@ -183,16 +183,16 @@ fn refused_multi(line: &Line, header: &ReplyHeader, record: &Response<'_>) {
 }
 
 /// Checks that ZooKeeper and the decoder agree on which requests are malformed.
-fn check_error(line: &Line, header: &ReplyHeader, asked: &Asked) {
+fn check_error(line: &Line, header: &ReplyHeader, pending: &PendingRequest) {
     // Watch modes and types are integers in a well-formed record, validated at execution. A null id is an invalid ACL in Falconer and
     // an exception in ZooKeeper.
-    let judged_later = matches!(asked.op, opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES)
+    let judged_later = matches!(pending.op, opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES)
         || line.place.contains("null id in the list");
-    match asked.decoded {
+    match pending.decoded {
         Ok(()) if judged_later => {}
         Ok(()) => assert!(!matches!(header.err, Code::MARSHALLING_ERROR | Code::UNIMPLEMENTED), "{}: {header:?}", line.place),
         Err(RequestDecodeError::Malformed) => assert_eq!(header.err, Code::MARSHALLING_ERROR, "{}", line.place),
-        Err(RequestDecodeError::Unimplemented) if asked.op == SASL => assert_eq!(header.err, Code::OK),
+        Err(RequestDecodeError::Unimplemented) if pending.op == SASL => assert_eq!(header.err, Code::OK),
         Err(RequestDecodeError::Unimplemented) => assert_eq!((header.err, header.zxid), (Code::UNIMPLEMENTED, -1), "{}", line.place),
     }
 }
@@ -212,7 +212,7 @@ fn every_captured_frame_round_trips() {
             frames += 1;
         }
         let closed = |conn| lines.iter().any(|line| line.conn == conn && line.kind == Kind::Closed);
-        let unanswered = conversations.iter().find(|(conn, conversation)| !conversation.asked.is_empty() && !closed(**conn));
+        let unanswered = conversations.iter().find(|(conn, conversation)| !conversation.pending.is_empty() && !closed(**conn));
         assert!(unanswered.is_none(), "{}: {:?} waits for a reply", lines[0].place, unanswered.map(|(conn, _)| conn));
     }
     assert!(frames > 800, "only {frames} frames");
@@ -256,11 +256,11 @@ fn decoded_fields_match_known_values() {
 }
 
 /// Decodes a request. If that succeeds, encodes it and checks that decoding the result gives the same request.
-fn survives(op: i32, body: &[u8]) {
+fn check_reencoding(op: i32, body: &[u8]) {
     let Ok(request) = Request::decode(op, body) else { return };
     let mut again = Vec::new();
     request.encode(&mut again);
-    let reread = Request::decode(op, &again).expect("our own encoding");
+    let reread = Request::decode(op, &again).expect("a re-encoded request decodes");
     assert_eq!(format!("{reread:?}"), format!("{request:?}"));
 }
 
@@ -268,29 +268,29 @@ fn survives(op: i32, body: &[u8]) {
 fn corrupt_frames_do_not_panic() {
     for line in scenarios().iter().flatten().filter(|line| line.frame.len() > 12) {
         let (op, body) = (i32::from_be_bytes(line.frame[8..12].try_into().unwrap()), &line.frame[12..]);
-        let asks = matches!(line.kind, Kind::Request | Kind::OddRequest);
-        let mut damaged = body.to_vec();
+        let is_request = matches!(line.kind, Kind::Request | Kind::OddRequest);
+        let mut corrupt = body.to_vec();
         for at in 0..body.len() {
             for value in [0, 1, 0x7f, 0x80, 0xff, body[at].wrapping_add(1)] {
-                damaged[at] = value;
-                if asks {
-                    survives(op, &damaged);
+                corrupt[at] = value;
+                if is_request {
+                    check_reencoding(op, &corrupt);
                 } else {
-                    read_as_everything(&damaged);
+                    decode_as_every_response(&corrupt);
                 }
             }
-            damaged[at] = body[at];
-            if asks {
-                survives(op, &body[..at]);
+            corrupt[at] = body[at];
+            if is_request {
+                check_reencoding(op, &body[..at]);
             } else {
-                read_as_everything(&body[..at]);
+                decode_as_every_response(&body[..at]);
             }
         }
     }
 }
 
 /// Decodes `body` as the response to every opcode, which must not panic.
-fn read_as_everything(body: &[u8]) {
+fn decode_as_every_response(body: &[u8]) {
     for op in [opcode::CREATE, opcode::CREATE2, opcode::GET_DATA, opcode::GET_CHILDREN2, opcode::GET_ACL, opcode::WHO_AM_I, opcode::MULTI] {
         // The header's zxid and error code precede the record.
         let _ = Response::decode(op, &mut JuteReader::new(body.get(8..).unwrap_or(&[])));
@@ -382,7 +382,7 @@ fn others(v: &Values) -> Vec<Request<'_>> {
     ]
 }
 
-fn reads_back(request: &Request<'_>) {
+fn assert_request_round_trips(request: &Request<'_>) {
     let mut frame = Vec::new();
     request.encode_frame(7, &mut frame);
     assert_eq!(split(&frame[4..]).map(|(xid, op, _)| (xid, op)), Some((7, request.opcode())));
@@ -407,36 +407,36 @@ fn responses(v: &Values) -> Vec<(i32, Response<'_>)> {
     ]
 }
 
-fn response_reads_back(op: i32, response: &Response<'_>) {
+fn assert_response_round_trips(op: i32, response: &Response<'_>) {
     let mut bytes = Vec::new();
     response.encode(&mut bytes);
     let mut reader = JuteReader::new(&bytes);
     let again = Response::decode(op, &mut reader).unwrap();
     assert_eq!((format!("{again:?}"), reader.rest().len()), (format!("{response:?}"), 0));
     for end in 0..bytes.len() {
-        assert!(Response::decode(op, &mut JuteReader::new(&bytes[..end])).is_err(), "{op} cut at {end}");
+        assert!(Response::decode(op, &mut JuteReader::new(&bytes[..end])).is_err(), "{op} truncated at {end}");
     }
 }
 
 proptest! {
     #[test]
     fn requests_round_trip(v in values()) {
-        changes(&v).iter().filter(|request| request.opcode() != opcode::CHECK).for_each(reads_back);
-        reads(&v).iter().chain(&others(&v)).for_each(reads_back);
+        changes(&v).iter().filter(|request| request.opcode() != opcode::CHECK).for_each(assert_request_round_trips);
+        reads(&v).iter().chain(&others(&v)).for_each(assert_request_round_trips);
         let (writes, gets) = (MultiOps::encode_ops(&changes(&v)), MultiOps::encode_ops(&reads(&v)));
         let multi = MultiOps::from_encoded(&writes).unwrap();
         prop_assert_eq!(format!("{:?}", multi.iter().collect::<Vec<_>>()), format!("{:?}", changes(&v)));
-        reads_back(&Request::Multi(multi));
-        reads_back(&Request::MultiRead(MultiOps::from_encoded(&gets).unwrap()));
+        assert_request_round_trips(&Request::Multi(multi));
+        assert_request_round_trips(&Request::MultiRead(MultiOps::from_encoded(&gets).unwrap()));
     }
 
     #[test]
     fn responses_round_trip(v in values()) {
         let all = responses(&v);
-        all.iter().for_each(|(op, response)| response_reads_back(*op, response));
+        all.iter().for_each(|(op, response)| assert_response_round_trips(*op, response));
         // The first six responses can occur in a multi or multiRead.
         let inside = all.into_iter().take(6).map(|(kind, response)| OpResponse { kind, result: Ok(response) });
         let failed = OpResponse { kind: -1, result: Err(Code(v.numbers.0)) };
-        response_reads_back(opcode::MULTI, &Response::Multi(inside.chain([failed]).collect()));
+        assert_response_round_trips(opcode::MULTI, &Response::Multi(inside.chain([failed]).collect()));
     }
 }

@@ -20,16 +20,16 @@ fn arbitrary_peer_messages_do_not_crash_a_server() {
             left = left.checked_sub(1)?;
             Some(rng.below(n))
         });
-        let (standing, has_history) = member.role_status();
-        led += u64::from(matches!(standing, RoleStatus::Leading { .. }));
-        followed += u64::from(matches!(standing, RoleStatus::Following { .. }));
+        let (role, has_history) = member.role_status();
+        led += u64::from(matches!(role, RoleStatus::Leading { .. }));
+        followed += u64::from(matches!(role, RoleStatus::Following { .. }));
         had_history += u64::from(has_history);
         let tree = member.checked_tree();
         skipped += u64::from(tree.skipped_changes() > 0);
         grew += u64::from(["/a", "/c"].into_iter().any(|path| tree.find(path).is_some()));
     }
     println!("of {SCRIPTS} scripts {led} end as a leader, {followed} as a follower, {had_history} with a history");
-    println!("{skipped} have skipped a change that did not fit, {grew} have a node that was made up");
+    println!("{skipped} skipped an inconsistent change, {grew} have a forged node");
     assert!(skipped > SCRIPTS / 100 && grew > SCRIPTS / 100);
     assert!(led > SCRIPTS / 100 && followed > SCRIPTS / 100 && had_history > SCRIPTS / 100);
 }

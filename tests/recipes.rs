@@ -99,7 +99,7 @@ fn a_lock_has_one_holder_at_a_time_across_a_kill_of_the_server() {
             match recipe.0.exit_status() {
                 None => still.push(recipe),
                 Some(status) => {
-                    assert!(status.success(), "{status:?}: two held the lock, or one lost it");
+                    assert!(status.success(), "{status:?}: two processes held the lock, or the holder lost it");
                     if started < CONTENDERS * ROUNDS {
                         started += 1;
                         still.push(run(&server));
@@ -144,12 +144,12 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
     }
     let consumers: Vec<Recipe> = (0..3).map(|_| Recipe::start("queue", &server, &["/queue", "take"])).collect();
     let done = || consumers.iter().flat_map(|consumer| consumer.printed("done")).collect::<Vec<_>>();
-    holds("work is going on", || done().len() >= ITEMS / 2);
+    holds("processing has started", || done().len() >= ITEMS / 2);
     let _server = kill_and_restart(server, dir.path(), port);
     for producer in &mut producers {
         producer.wait_for_success();
     }
-    holds("everything is done", || done().len() >= 3 * ITEMS);
+    holds("all items are processed", || done().len() >= 3 * ITEMS);
     std::thread::sleep(Duration::from_millis(300)); // time for a duplicate item to appear
     let mut put: Vec<String> = producers.iter().flat_map(|producer| producer.printed("put")).collect();
     let mut done = done();
@@ -162,7 +162,7 @@ fn a_queue_neither_loses_nor_repeats_across_a_kill_of_the_server() {
         let mut last: BTreeMap<String, String> = BTreeMap::new();
         for item in consumer.printed("done") {
             let before = last.insert(item[..1].to_string(), item.clone());
-            assert!(before.is_none_or(|before| before < item), "{item} is late");
+            assert!(before.is_none_or(|before| before < item), "{item} is out of order");
         }
     }
 }
@@ -199,13 +199,14 @@ fn configuration_keeps_every_edit_and_watchers_see_the_last() {
     let (dir, port) = (data_dir(), free_port());
     let server = Server::start(dir.path(), port);
     let watchers: Vec<Recipe> = (0..2).map(|_| Recipe::start("configuration", &server, &["/config", "watch"])).collect();
-    holds("watchers look", || watchers.iter().all(|watcher| watcher.last() == "absent"));
+    holds("watchers report the absent node", || watchers.iter().all(|watcher| watcher.last() == "absent"));
     let edits: Vec<String> = (0..EDITORS).map(|key| format!("key{key}={}", key * key)).collect();
     let mut editors: Vec<Recipe> = edits.iter().map(|edit| Recipe::start("configuration", &server, &["/config", "set", edit])).collect();
     for editor in &mut editors {
         editor.wait_for_success();
     }
-    let mut versions: Vec<String> = editors.iter().map(|editor| editor.printed("version").pop().expect("it says its version")).collect();
+    let mut versions: Vec<String> =
+        editors.iter().map(|editor| editor.printed("version").pop().expect("the command prints the version")).collect();
     versions.sort_unstable();
     assert_eq!(versions, (1..=EDITORS).map(|version| version.to_string()).collect::<Vec<_>>());
     let last = format!("version {EDITORS}: {}", edits.join(" "));
@@ -254,7 +255,7 @@ fn an_election_has_one_leader_and_the_next_in_line_follows() {
     let mut epochs: Vec<i64> = Vec::new();
     for signal in ["-INT", "-KILL", "-INT"] {
         let epoch_of = |name: &str, recipe: &Recipe| recipe.printed(&format!("{name} leads, epoch")).pop();
-        let (leader, epoch) = eventually("somebody leads", || {
+        let (leader, epoch) = eventually("a leader is elected", || {
             candidates.iter().enumerate().find_map(|(at, (name, recipe))| Some((at, epoch_of(name, recipe)?)))
         });
         std::thread::sleep(Duration::from_millis(200)); // time for a second leader to appear
@@ -278,9 +279,9 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
     words.extend(texts.iter().map(String::as_str));
     let mut publisher = Recipe::start("events", &server, &words);
     let seen = |recipe: &Recipe| recipe.printed("handling").into_iter().chain(recipe.printed("again")).collect::<Vec<_>>();
-    holds("work is going on", || seen(&billing).len() > 5);
+    holds("processing has started", || seen(&billing).len() > 5);
     // Kill the active mailer and the server.
-    let active = eventually("one mailer works", || mailers.iter().position(|mailer| !mailer.lines().is_empty()));
+    let active = eventually("one mailer is active", || mailers.iter().position(|mailer| !mailer.lines().is_empty()));
     let dead = mailers.remove(active);
     dead.signal("-KILL");
     dead.wait_for_output();
@@ -288,7 +289,7 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
     publisher.wait_for_success();
     let published = publisher.printed("published");
     assert_eq!(published.len(), EVENTS);
-    holds("billing has seen everything", || seen(&billing).len() >= EVENTS);
+    holds("billing has received every event", || seen(&billing).len() >= EVENTS);
     assert_eq!(billing.printed("handling"), published, "in order, and none twice");
     // Counting lines would not do: both mailers may print the event that was in progress at the kill.
     holds("the other mailer has taken over", || {
@@ -298,7 +299,7 @@ fn every_handler_sees_every_event_with_one_active_process_each() {
     let mut both = dead.printed("handling");
     both.extend(mailers[0].lines().iter().filter_map(|line| line.split_once(' ')).map(|(_, event)| event.to_string()));
     both.dedup();
-    assert_eq!(both, published, "the second goes on where the first was");
+    assert_eq!(both, published, "the second mailer resumes where the first stopped");
     assert!(begun_twice.len() <= 1, "{begun_twice:?}");
     let mut question = Recipe::start("events", &server, &["/news", "ask", "billing", "how much?"]);
     question.wait_for_success();

@@ -63,7 +63,7 @@ async fn what_is_written_on_one_is_read_on_all() {
     let leader = ensemble.wait_for_leader();
     let (one, other) = (ensemble.others(leader)[0], ensemble.others(leader)[1]);
     let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT);
-    let writer = connector().with_detached().connect(&ensemble.address(one)).await.expect("it serves");
+    let writer = connector().with_detached().connect(&ensemble.address(one)).await.expect("the server serves clients");
     writer.create("/a", b"one", &OPEN(zk::CreateMode::Persistent)).await.unwrap();
     writer.create("/a/mine", b"", &OPEN(zk::CreateMode::Ephemeral)).await.unwrap();
     let mut lists = std::collections::BTreeSet::new();

@@ -15,16 +15,16 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a command and returns its exit code and combined output.
 fn falconer(line: &str) -> (i32, String) {
-    falconer_hears(line, "")
+    falconer_with_input(line, "")
 }
 
-fn falconer_hears(line: &str, input: &str) -> (i32, String) {
+fn falconer_with_input(line: &str, input: &str) -> (i32, String) {
     let mut command = Command::new(process::binary());
     command.args(line.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
     // A command that does not read its input may have exited already.
-    let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
-    let output = child.wait_with_output().expect("it ends");
+    let _ = child.stdin.take().expect("stdin is piped").write_all(input.as_bytes());
+    let output = child.wait_with_output().expect("the command exits");
     (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
@@ -32,10 +32,10 @@ fn falconer_hears(line: &str, input: &str) -> (i32, String) {
 fn page(port: u16, path: &str, certs: &Path) -> String {
     let trusted = read_store(&std::fs::read(certs.join("ca.pem")).unwrap(), "").unwrap();
     let tls = ClientConnection::new(client_config(&trusted, None).unwrap(), "localhost".try_into().unwrap()).unwrap();
-    talk(&mut StreamOwned::new(tls, TcpStream::connect(("127.0.0.1", port)).unwrap()), path)
+    http_get(&mut StreamOwned::new(tls, TcpStream::connect(("127.0.0.1", port)).unwrap()), path)
 }
 
-fn talk(stream: &mut (impl Read + Write), path: &str) -> String {
+fn http_get(stream: &mut (impl Read + Write), path: &str) -> String {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").as_bytes()).unwrap();
     let mut answer = Vec::new();
     // The server may close the connection without a TLS close_notify.
@@ -70,7 +70,7 @@ fn five_commands_make_a_secured_ensemble() {
     assert_eq!(falconer(&by_file), (0, "world".into()));
     let (_, said) = falconer(&format!("status --server 127.0.0.1:{base} {ca} {own}"));
     assert!(said.contains("leader") && !said.contains("no answer"), "{said}");
-    assert!(falconer(&format!("status --server 127.0.0.1:{base}")).1.contains("no answer"), "not in plain text");
+    assert!(falconer(&format!("status --server 127.0.0.1:{base}")).1.contains("no answer"), "a plaintext request must get no response");
 
     let check = |more: &str| falconer(&format!("tls check 127.0.0.1:{base} {more}"));
     let (code, said) = check(&format!("{ca} {own}"));
@@ -84,8 +84,11 @@ fn five_commands_make_a_secured_ensemble() {
     let http = base + 200;
     assert!(page(http, "/readyz", &certs).starts_with("HTTP/1.1 200"));
     let all = page(http, "/api/ensemble", &certs);
-    assert!(all.matches("\"status\":{").count() == 3 || all.matches("\"mode\"").count() >= 3, "it asks the others: {all}");
-    let plain = talk(&mut TcpStream::connect(("127.0.0.1", http)).unwrap(), "/readyz");
+    assert!(
+        all.matches("\"status\":{").count() == 3 || all.matches("\"mode\"").count() >= 3,
+        "the server must report the status of its peers: {all}"
+    );
+    let plain = http_get(&mut TcpStream::connect(("127.0.0.1", http)).unwrap(), "/readyz");
     assert!(plain.starts_with("HTTP/1.1 403") && plain.contains("HTTPS"), "{plain}");
     let (code, said) = falconer(&format!("tls check localhost:{http} {ca}"));
     assert!(code == 0 && said.contains("requests no client certificate"), "{said}");
@@ -205,7 +208,7 @@ fn the_audit_log_records_each_change_and_its_client() {
     let server = process::Server::spawn(command, port);
     let run = |line: &str| falconer(&format!("{line} --server {} --auth digest:bob:verysecret", server.address));
     assert_eq!(run("create /a hidden").0, 0);
-    falconer_hears(&format!("shell --server {} --auth digest:bob:verysecret", server.address), "create -e -s /a/n- hidden\nquit\n");
+    falconer_with_input(&format!("shell --server {} --auth digest:bob:verysecret", server.address), "create -e -s /a/n- hidden\nquit\n");
     assert_eq!(run("setacl /a digest:bob:c2VjcmV0:cdrwa").0, 0);
     assert_eq!(run("get /a").0, 1);
     assert_eq!(run("set /a hidden").0, 1);

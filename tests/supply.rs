@@ -57,7 +57,7 @@ fn no_crate_has_a_known_vulnerability() {
     for Advisory { id, name, fixed, accepted } in &known.advisories {
         assert!(fixed.is_some() != accepted.is_some(), "{id}: either fixed or accepted");
         let mut locked = lock.package.iter().filter(|package| package.name == *name).peekable();
-        assert!(accepted.is_none() || locked.peek().is_some(), "{id}: {name} is gone, and so may be this line");
+        assert!(accepted.is_none() || locked.peek().is_some(), "{id}: {name} is no longer a dependency; remove this advisory");
         if let Some(fixed) = fixed {
             let old = locked.find(|package| numbers(&package.version) < numbers(fixed));
             assert!(old.is_none(), "{id}: {name} has to be {fixed} or newer");

@@ -45,7 +45,7 @@ fn all() -> Vec<(String, String)> {
         sources(&root.join(dir), &mut found);
     }
     let name = |path: &Path| path.strip_prefix(root).expect("below the root").to_string_lossy().into_owned();
-    found.iter().map(|path| (name(path), fs::read_to_string(path).expect("source is text"))).collect()
+    found.iter().map(|path| (name(path), fs::read_to_string(path).expect("source files are UTF-8"))).collect()
 }
 
 /// Returns the text before the first `#[cfg(test)]`. Tests are at the end of a file.
@@ -73,7 +73,7 @@ fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
 fn every_file_has_a_module_comment() {
     let bad: Vec<_> =
         all().into_iter().filter(|(_, text)| !text.starts_with("//! ") || text.starts_with("//! To come")).map(|f| f.0).collect();
-    assert!(bad.is_empty(), "no heading: {bad:?}");
+    assert!(bad.is_empty(), "no module comment: {bad:?}");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn unsafe_stays_where_it_is_needed() {
             assert!(UNSAFE_ALLOWED.contains(&file.as_str()), "{file} uses unsafe");
             let (blocks, reasons) =
                 (text.matches("unsafe {").count() + text.matches("unsafe impl").count(), text.matches("SAFETY:").count());
-            assert!(reasons >= blocks, "{file}: {blocks} unsafe blocks, {reasons} reasons");
+            assert!(reasons >= blocks, "{file}: {blocks} unsafe blocks, {reasons} SAFETY comments");
         }
     }
 }
@@ -118,7 +118,7 @@ fn unsafe_stays_where_it_is_needed() {
 fn file_names_are_not_generic() {
     for (file, _) in all() {
         for empty in ["util", "helper", "manager", "common"] {
-            assert!(!file.contains(empty), "{file}: {empty} says nothing");
+            assert!(!file.contains(empty), "{file}: {empty} is too generic for a file name");
         }
     }
 }

@@ -72,7 +72,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, load: &Load) 
             ensemble.launch(other);
             load.wait_for_writes(1).await;
             ensemble.launch(victim);
-            "kill -9 of it and another one"
+            "kill -9 of two servers"
         }
         3 => {
             for id in &ids {

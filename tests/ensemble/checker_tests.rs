@@ -18,7 +18,7 @@ fn found(writes: &[Write], counter: &[(i32, u64)]) -> Vec<String> {
 
 pub async fn forged_histories_are_detected() {
     let sound = [write(1, 5, 7), write(2, 6, 6), write(7, 8, 8)];
-    assert_eq!(found(&sound, &[(1, 10), (2, 20), (1, 10)]), Vec::<String>::new(), "writes that overlap come in any order");
+    assert_eq!(found(&sound, &[(1, 10), (2, 20), (1, 10)]), Vec::<String>::new(), "concurrent writes may commit in any order");
     let stale = [write(1, 2, 7), write(3, 4, 6)];
     assert!(found(&stale, &[])[0].contains("has the higher zxid"));
     let later = [write(1, 9, 3), write(2, 3, 7), write(5, 6, 5)];

@@ -41,12 +41,12 @@ type Injector = fn(&mut Corruption);
 
 /// Description, injection function and expected recovery of each kind of corruption.
 const ROWS: &[(&str, Injector, Recovery)] = &[
-    ("a bit of an old log entry", flip_in_log, Repairs),
-    ("zeros for a log entry", zero_in_log, Repairs),
-    ("a log entry at the place of another", misdirect_in_log, Repairs),
+    ("a flipped bit in an old log entry", flip_in_log, Repairs),
+    ("a zeroed log entry", zero_in_log, Repairs),
+    ("a misdirected log write", misdirect_in_log, Repairs),
     ("a torn write at the end of the log", tear_tail, Starts),
-    ("a log file that is gone", remove_log, Quarantines("log.")),
-    ("a superblock file that is gone", |corruption| corruption.remove("superblock"), Starts),
+    ("a missing log file", remove_log, Quarantines("log.")),
+    ("a missing superblock file", |corruption| corruption.remove("superblock"), Starts),
     ("all copies of the superblock but one", |corruption| superblock(corruption, 7), Starts),
     ("all copies of the superblock", |corruption| superblock(corruption, 8), Quarantines("superblock")),
     ("the newest snapshot", |corruption| snapshots(corruption, 1), Starts),
@@ -136,10 +136,10 @@ impl Corruption {
 
     fn undo(self) {
         for (path, at, before) in self.overwritten {
-            open(&path).write_all_at(&before, at).expect("it was written before");
+            open(&path).write_all_at(&before, at).expect("the file is writable");
         }
         if let Some(path) = self.removed {
-            fs::rename(self.dir.with_extension("removed"), path).expect("it is in the next directory");
+            fs::rename(self.dir.with_extension("removed"), path).expect("the removed file can be moved back");
         }
     }
 }

@@ -92,7 +92,7 @@ async fn restart_each_twice(timing: &mut Timing) {
         for id in ensemble.ids() {
             load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
             let (status, took) = ensemble.terminate(id);
-            assert!(status.success(), "server {id} ended with {status}");
+            assert!(status.success(), "server {id} exited with {status}");
             timing.check(took < Duration::from_secs(2), format!("server {id} took {took:?} to stop under load"));
             ensemble.launch(id);
             ensemble.wait_until_serving(id);
@@ -149,7 +149,7 @@ async fn switch_binary(ensemble: &mut Ensemble, load: &Load, build: &OsString, i
     for id in ids {
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
         let (status, _) = ensemble.terminate(*id);
-        assert!(status.success(), "server {id} ended with {status}");
+        assert!(status.success(), "server {id} exited with {status}");
         ensemble.use_binary(*id, build.clone());
         ensemble.launch(*id);
         ensemble.wait_until_all_serve();
@@ -160,7 +160,7 @@ async fn switch_binary(ensemble: &mut Ensemble, load: &Load, build: &OsString, i
 
 /// Returns the protocol version in a server's superblock (docs/internals/data-files.md).
 fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
-    let superblock = std::fs::read(ensemble.data_dir(id).join("superblock")).expect("it has data");
+    let superblock = std::fs::read(ensemble.data_dir(id).join("superblock")).expect("the server has a superblock");
     u32::from_le_bytes(superblock[8..12].try_into().expect("four bytes"))
 }
 
@@ -172,7 +172,7 @@ pub async fn a_full_restart() {
         load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
         for id in ensemble.ids() {
             let (status, _) = ensemble.terminate(id);
-            assert!(status.success(), "server {id} ended with {status}");
+            assert!(status.success(), "server {id} exited with {status}");
         }
         for id in ensemble.ids() {
             ensemble.launch(id);

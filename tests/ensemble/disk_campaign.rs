@@ -74,7 +74,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, volumes: &[Vo
             let first = random.random_range(0..1000);
             ids.iter().for_each(|id| flip_some_entry(&ensemble.data_dir(*id), first + usize::from(*id)));
             ids.iter().for_each(|id| ensemble.launch(*id));
-            "an entry of every log, each another one".into()
+            "a different corrupt entry in every log".into()
         }
         5 => {
             old_copy(ensemble, victim, load).await;
@@ -95,7 +95,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, volumes: &[Vo
         }
         _ => {
             let (status, took) = ensemble.terminate(victim);
-            assert!(status.success(), "server {victim} ended with {status}");
+            assert!(status.success(), "server {victim} exited with {status}");
             ensemble.launch(victim);
             format!("SIGTERM, server {victim} took {} ms", took.as_millis())
         }

@@ -66,7 +66,9 @@ async fn fill_up(client: &zk::Client, name: &str, most: usize) -> bool {
     for number in 0..most {
         match client.create(&format!("/{name}-{number}"), &data, &persistent()).await {
             Err(zk::Error::UnexpectedErrorCode(-1)) => return true,
-            Err(error @ (zk::Error::SessionExpired | zk::Error::UnexpectedErrorCode(_))) => panic!("a full disk is answered with {error}"),
+            Err(error @ (zk::Error::SessionExpired | zk::Error::UnexpectedErrorCode(_))) => {
+                panic!("unexpected error on a full disk: {error}")
+            }
             // A server that cannot write does not respond, and the client moves to another one.
             Ok(_) | Err(_) => {}
         }
@@ -141,7 +143,7 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
     drop(filling);
     ensemble.wait_until_serving(FULL);
     if matches!(writes, Writes::OneNode) {
-        assert!(ensemble.log(FULL).contains("fetching the leader's snapshot"), "it lacks more than the others' logs hold");
+        assert!(ensemble.log(FULL).contains("fetching the leader's snapshot"), "a follower behind the retained logs must fetch a snapshot");
     }
     load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
     load.stop().await.check(name, &mut ensemble).await;

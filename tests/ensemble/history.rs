@@ -100,7 +100,7 @@ impl History {
         );
         let shown = self.violations.iter().take(20).cloned().collect::<Vec<_>>().join("\n");
         assert!(self.violations.is_empty(), "{} violations:\n{shown}", self.violations.len());
-        assert!(done > 0 && registers > 0, "without load nothing was tested");
+        assert!(done > 0 && registers > 0, "the load produced too few writes to check");
     }
 
     /// Runs all checks and appends their findings to `violations`.
@@ -190,7 +190,7 @@ impl History {
     /// Checks that server `id` has every acknowledged write and no data that was never written.
     async fn check_server(&mut self, ensemble: &Ensemble, id: u16) {
         let client = connect(&ensemble.address(id)).await;
-        despite_connection_loss(|| client.sync("/")).await.expect("everything is healed");
+        despite_connection_loss(|| client.sync("/")).await.expect("all faults are healed");
         let paths: Vec<&str> = self
             .nodes
             .iter()
@@ -245,8 +245,8 @@ impl History {
         self.clients.clear();
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            despite_connection_loss(|| client.sync("/eph")).await.expect("everything is healed");
-            let left = despite_connection_loss(|| client.list_children("/eph")).await.expect("everything is healed");
+            despite_connection_loss(|| client.sync("/eph")).await.expect("all faults are healed");
+            let left = despite_connection_loss(|| client.list_children("/eph")).await.expect("all faults are healed");
             if left == open {
                 return;
             }

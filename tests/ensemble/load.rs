@@ -154,7 +154,7 @@ impl Load {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut history = History::default();
         for session in self.sessions {
-            let mut session = session.await.expect("a session reports what it sees and does not panic");
+            let mut session = session.await.expect("the session task did not panic");
             history.writes.append(&mut session.writes);
             history.nodes.append(&mut session.nodes);
             history.pairs.append(&mut session.pairs);
@@ -306,7 +306,7 @@ impl Session {
         let response = match multi.commit().await {
             Ok(results) => match results.last() {
                 Some(zk::MultiWriteResult::Create { stat, .. }) => Ok((stat.version, stat.czxid)),
-                other => panic!("two creates were answered with {other:?}"),
+                other => panic!("unexpected response to a multi of two creates: {other:?}"),
             },
             Err(zk::MultiWriteError::RequestFailed { source }) => Err(source),
             Err(zk::MultiWriteError::OperationFailed { source, .. }) => Err(source),

@@ -59,7 +59,7 @@ impl Volume {
     }
 
     fn mount(&self) -> Result<(), String> {
-        let image = self.image.as_ref().expect("it is on a loop device");
+        let image = self.image.as_ref().expect("the volume has a backing file");
         run("mount", &["-o", "loop", path(image), path(&self.mount)])
     }
 
@@ -92,7 +92,7 @@ impl Volume {
             assert!(Instant::now() < deadline, "{what}");
             std::thread::sleep(Duration::from_millis(50));
         }
-        self.mount().expect("what was mounted can be mounted again");
+        self.mount().expect("the volume can be remounted");
     }
 
     /// Consumes all free space until the returned guard is dropped.
@@ -125,7 +125,7 @@ pub struct Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        request(&self.mount, FITHAW, &0).expect("what was frozen can be thawed");
+        request(&self.mount, FITHAW, &0).expect("the volume can be thawed");
     }
 }
 
@@ -141,7 +141,7 @@ impl Drop for Filling {
 }
 
 fn path(path: &Path) -> &str {
-    path.to_str().expect("paths of tests are text")
+    path.to_str().expect("test paths are UTF-8")
 }
 
 /// Returns the reason why power loss cannot be simulated on this machine, or `None` if it can.
@@ -154,7 +154,7 @@ pub fn missing_power_loss() -> Option<String> {
         volume.power_off().map_err(|error| format!("a file system cannot be shut down: {error}"))?;
         volume.power_on();
         let kept = std::fs::read(&file).is_ok_and(|bytes| !bytes.is_empty());
-        if kept { Err("what was not synced survives the shutdown of a file system".into()) } else { Ok(()) }
+        if kept { Err("unsynced data survives the shutdown of a file system".into()) } else { Ok(()) }
     };
     WHY.get_or_init(|| probe().err()).clone()
 }

@@ -16,7 +16,7 @@ def is_nearly_full():
 
 
 def without_its_findings(status):
-    """Returns the output of `falconer status --json` as it would be on a disk with room."""
+    """Returns the output of `falconer status --json` as it would be on a disk with free space."""
     findings = [finding for finding in status["findings"] if not (WARNING.match(finding["what"]) and is_nearly_full())]
     return status | {"findings": findings, "state": status["state"] if findings or not status["findings"] else "healthy"}
 

@@ -21,7 +21,7 @@ MIB = 1 << 20
 SETTINGS = {**servers.QUICK, "tickTime": 2000, "jute.maxbuffer": 65 * MIB}
 
 
-def patient_session(server):
+def long_timeout_session(server):
     session = wire.open_session(server.port, timeout_ms=40_000)
     session.sock.settimeout(60)
     return session
@@ -34,11 +34,11 @@ def pattern(size):
 @long
 def test_a_node_of_64_mib_is_written_and_survives_a_crash(make_server):
     server, data = make_server(SETTINGS).start(), pattern(64 * MIB)
-    client = patient_session(server)
+    client = long_timeout_session(server)
     client.create("/large", data)
     client.create("/after", b"small")
     server.kill()
-    client = patient_session(server.start())
+    client = long_timeout_session(server.start())
     assert client.get_data("/large")[0] == data and client.get_data("/after")[0] == b"small"
 
 
@@ -91,11 +91,11 @@ def test_large_nodes_cause_no_election_and_reach_a_server_that_was_down():
         reader = processes.Process(target=measure_reads, args=(leader.port, stop, longest_s), daemon=True)
         reader.start()
         wire.eventually(lambda: longest_s.value > 0)
-        patient_session(leader).create("/direct", data)
+        long_timeout_session(leader).create("/direct", data)
         late.kill()
-        patient_session(follower).create("/forwarded", data)
+        long_timeout_session(follower).create("/forwarded", data)
         ensemble.wait_until_serving(late.spawn())
-        client = patient_session(late)
+        client = long_timeout_session(late)
         assert client.get_data("/direct")[0] == data and client.get_data("/forwarded")[0] == data
         stop.set()
         reader.join()
@@ -133,7 +133,7 @@ def test_large_nodes_wait_until_every_server_is_upgraded(monkeypatch):
         old.terminate()
         ensemble.wait_until_serving(old.spawn())
         wire.eventually(is_accepted, every_s=0.5)
-        assert patient_session(old).get_data("/large")[0] == data
+        assert long_timeout_session(old).get_data("/large")[0] == data
         end(client)
     finally:
         ensemble.remove()

@@ -73,7 +73,7 @@ class Site:
     def roll(self, order, count):
         for number in order:
             self.restart(number, count)
-            # As a playbook does, go on after a while if the server has no quorum yet.
+            # As a playbook does, continue after a timeout if the server has no quorum yet.
             deadline = time.monotonic() + (10 if servers.ORACLE else 1)
             while not servers.mode(self.servers[number]) and time.monotonic() < deadline:
                 time.sleep(0.02)
@@ -234,7 +234,7 @@ def test_servers_get_new_addresses(site, moved, order):
             site.move(number)
         site.roll(order, 3)
         site.wait_for_membership(3)
-        # The links are made again, at the new addresses.
+        # The peers reconnect at the new addresses.
         site.roll(order, 3)
         site.wait_for(1, 2, 3)
         site.kill(site.leader())

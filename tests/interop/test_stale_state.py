@@ -110,7 +110,7 @@ def test_a_retired_disk_is_quarantined_by_a_running_ensemble(ensemble):
 
 
 def grow_to_three(crew):
-    """Follows the documented procedure. The configuration of server 1 goes on listing only server 1."""
+    """Follows the documented procedure. The configuration of server 1 still lists only server 1."""
     first = crew.add(1)
     wait_for_vote(first)
     client = operator(first)

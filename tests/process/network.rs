@@ -100,7 +100,7 @@ impl Network {
         for &(from, _) in servers {
             for &(to, target) in servers.iter().filter(|(to, _)| *to != from) {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, super::free_port())).expect("a free port");
-                ports.insert((from, to), listener.local_addr().expect("it is bound").port());
+                ports.insert((from, to), listener.local_addr().expect("the listener is bound").port());
                 let shared = shared.clone();
                 std::thread::spawn(move || accept(&listener, (from, to), target, &shared));
             }
