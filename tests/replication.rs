@@ -58,7 +58,7 @@ async fn read_on(ensemble: &Ensemble, id: u16, path: &str) -> Option<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_written_on_one_is_read_on_all() {
+async fn a_write_on_one_server_is_readable_on_all() {
     let mut ensemble = start("");
     let leader = ensemble.wait_for_leader();
     let (one, other) = (ensemble.others(leader)[0], ensemble.others(leader)[1]);

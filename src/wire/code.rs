@@ -84,7 +84,7 @@ impl fmt::Display for Code {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_code_is_invented() {
+    fn every_code_is_one_that_zookeeper_sends() {
         // The codes that ZooKeeper's server sends. Its Java client throws on an unknown code.
         let theirs = [
             0, -1, -2, -5, -6, -8, -13, -14, -101, -102, -103, -108, -110, -111, -112, -114, -115, -119, -120, -121, -123, -124, -125, -127,

@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_fixed_as_zookeeper_does() {
+    fn acls_are_normalized_as_in_zookeeper() {
         let bob = ids([("ip", "1.2.3.4"), ("digest", "bob:h")]);
         let fix = |list: &[AclRef<'static>]| fix_acl(&CONFIG, list.iter().copied(), &bob);
         assert_eq!(fix(&[]), Err(AclError::Invalid));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_never_outgrows_a_transaction() {
+    fn an_acl_never_outgrows_a_transaction() {
         let many = Identities::new((0..30).map(|n| AuthId { scheme: "digest".into(), id: format!("{n:02000}") }).collect());
         let bob = ids([("digest", "b:h")]);
         let entries = |count: u32| (0..count).map(|perms| AclRef { perms, scheme: "auth", id: "" });

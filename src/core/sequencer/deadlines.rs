@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_expires_and_a_touch_does_not() {
+    fn an_idle_session_expires_and_a_touch_extends_the_deadline() {
         let mut d = SessionDeadlines::new(1, 1000);
         d.turn(0);
         d.start(1, 100, SessionHolder::Shard(0), 0);

@@ -75,7 +75,7 @@ fn state_of_tree(tree: &ZkTree, zxid: Zxid) -> TreeState {
 }
 
 #[test]
-fn a_log_from_the_beginning() {
+fn a_complete_log_is_replayed_onto_the_empty_snapshot() {
     let history = one_log().load().unwrap();
     assert_eq!((history.doubts.as_slice(), history.proven, history.orphans), (&[][..], true, 0));
     assert_eq!((history.snapshot.as_str(), history.txns), ("snapshot.0", history.last.0));
@@ -99,7 +99,7 @@ fn a_log_from_the_beginning() {
 }
 
 #[test]
-fn snapshots_of_every_kind() {
+fn compressed_fuzzy_and_digestless_snapshots_load() {
     let scenarios = [
         files!("gzip": "snapshot.0.gz" "snapshot.34.gz" "snapshot.5d.gz" "log.1" "log.36" "log.5f"),
         files!("snappy": "snapshot.0.snappy" "snapshot.20.snappy" "snapshot.46.snappy" "log.1" "log.22" "log.48"),
@@ -130,7 +130,7 @@ fn a_fuzzy_snapshot_is_incomplete_without_its_log() {
 
 /// Nodes are written one by one while transactions continue. Replay must repair the snapshot whenever each node was captured.
 #[test]
-fn a_snapshot_may_be_of_many_moments() {
+fn replaying_the_log_onto_any_fuzzy_snapshot_gives_the_same_state() {
     let disk = one_log();
     let entries = disk.entries("log.1");
     let start = || snapshot::read(&disk.0["snapshot.0"][..]).unwrap().tree;
@@ -241,7 +241,7 @@ fn a_crash_may_tear_the_last_entry() {
 }
 
 #[test]
-fn no_changed_byte_goes_unnoticed() {
+fn no_corrupt_byte_changes_the_state_undetected() {
     let disk = one_log();
     let expected = state_of(&disk.load().unwrap()).digest();
     let entries: usize = 16 + disk.entries("log.1").iter().map(|entry| entry.len() + 13).sum::<usize>();
@@ -300,7 +300,7 @@ fn logs_of_a_later_epoch_need_a_snapshot() {
 }
 
 #[test]
-fn compression_that_ends_early_is_noticed() {
+fn a_truncated_compressed_snapshot_is_rejected() {
     let disk = files!("snappy": "snapshot.46.snappy");
     let packed = &disk.0["snapshot.46.snappy"];
     for len in 0..packed.len() {

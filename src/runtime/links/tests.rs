@@ -240,7 +240,7 @@ fn garbage_input_closes_the_connection_without_a_response() {
 }
 
 #[test]
-fn slow_strangers_keep_nobody_out_and_are_let_go_in_time() {
+fn stalled_handshakes_time_out_and_do_not_block_peers() {
     let one = start(config(1, &[(2, 1)], secret("a secret of the ensemble")));
     let slow: Vec<TcpStream> = (0..200).map(|_| one.stranger()).collect();
     let two = start(config(2, &[(1, one.port())], secret("a secret of the ensemble")));

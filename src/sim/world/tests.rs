@@ -70,7 +70,7 @@ const RAREST: &[&str] = &[
 ];
 
 #[test]
-fn many_seeds_keep_every_promise_and_take_rare_paths() {
+fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
     falconer_wire::marks::take_hits();
     let mut total = SimClientStats::default();
     (160..220).for_each(|seed| total.add(&run(SimPlan::of_seed(seed)).tally));
