@@ -199,7 +199,7 @@ def test_sixteen_shards_run_on_io_uring_with_8_mib_of_locked_memory(make_server)
 
 @pytest.fixture
 def memory_limit():
-    """A function that creates a cgroup of so many MiB below this process's own, and returns the command prefix that runs a command in it."""
+    """A function that creates a child cgroup with a limit in MiB, and returns the prefix that runs a command in it."""
     groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
     is_v1 = "memory" in groups
     parent = Path("/sys/fs/cgroup/memory" + groups["memory"] if is_v1 else "/sys/fs/cgroup" + groups[""])
