@@ -129,7 +129,7 @@ fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
 fn check_plan(plan: &ResourcePlan) -> Vec<DoctorFinding> {
     let ResourcePlan { system, connections, sessions, own_descriptors, .. } = plan;
     let mut found = vec![match plan.is_overcommitted() {
-        true => advice(format!("memory: {plan}: that is more than there is; add memory, or lower threads.shards")),
+        true => advice(format!("memory: {plan}: this exceeds the available memory; add memory, or lower threads.shards")),
         false => good(format!("memory: {plan}")),
     }];
     if plan.memory_bytes < system.memory_bytes {
@@ -175,7 +175,9 @@ fn check_governor(governor: &str) -> DoctorFinding {
 fn check_huge_pages(text: &str) -> DoctorFinding {
     let chosen = text.split(['[', ']']).nth(1).unwrap_or(text);
     match chosen {
-        "always" => advice("huge pages: always can stall allocations: run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`"),
+        "always" => {
+            advice("huge pages: mode `always` can stall allocations: run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`")
+        }
         other => good(format!("huge pages: {other}")),
     }
 }
@@ -341,14 +343,14 @@ mod tests {
     }
 
     #[test]
-    fn the_mount_nearest_to_a_path_counts() {
+    fn the_longest_matching_mount_point_is_used() {
         let mounts = "/dev/a / ext4 rw 0 0\ntmpfs /var tmpfs rw 0 0\n/dev/b /var/lib xfs rw,noatime 0 0\n";
         let kind = |path: &str| mount_of(mounts, Path::new(path)).unwrap().0;
         assert_eq!([kind("/var/lib/falconer"), kind("/var/library"), kind("/home")], ["xfs", "tmpfs", "ext4"]);
     }
 
     #[test]
-    fn slow_disks_are_named() {
+    fn slow_disks_are_reported() {
         let all = |ms: u64| {
             let mut latencies = Histogram::new(3).unwrap();
             latencies.record_n(ms * 1_000_000, 100).unwrap();
@@ -368,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_leaves_nothing_behind_and_a_missing_directory_is_bad() {
+    fn the_disk_check_cleans_up_and_fails_for_a_missing_directory() {
         let dir = tempfile::tempdir().unwrap();
         let found = check_disk(dir.path(), Duration::from_millis(20));
         assert!(found.iter().any(|finding| finding.text.contains("durable 4 KiB writes")), "{found:?}");

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn help_has_no_pages() {
+    fn help_subcommands_get_no_man_pages() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(man(&Man { directory: dir.path().into() }), Exit::Clean);
         let pages: Vec<String> = dir.path().read_dir().unwrap().map(|page| page.unwrap().file_name().into_string().unwrap()).collect();

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_several_does_not_import_alone() {
+    fn an_ensemble_member_is_told_to_import_from_all_servers() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("zoo.cfg");
         let command = |servers: &str| {

@@ -25,7 +25,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// Show the status of all servers of an ensemble, and any problems.
 ///
 /// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1 if there is any problem. With --json,
-/// the field `state` tells a "warning" from an "outage", and is otherwise "healthy".
+/// the field `state` is "healthy", "warning" or "outage".
 #[derive(Args, Debug)]
 pub struct StatusCommand {
     /// One server is enough; the other members are discovered. Default: 127.0.0.1:2181.
@@ -166,7 +166,7 @@ fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, lists_server_0: boo
 
 /// Formats the replication lag of a server.
 pub fn behind(learner: &LearnerStatus) -> String {
-    let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in step".into() };
+    let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in sync".into() };
     if let Some(relay) = decode_optional_id(learner.fed_by) { format!("{lag}, by {relay}") } else { lag }
 }
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_lines_up_and_says_who_is_missing() {
+    fn the_table_is_aligned_and_lists_missing_servers() {
         let status = ServerStatus {
             id: 1,
             serving: true,

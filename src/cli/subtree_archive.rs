@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_short_archive_is_noticed() {
+    fn bit_flips_and_truncation_are_detected() {
         let whole = archive(0);
         for at in 0..whole.len() {
             let mut bytes = whole.clone();

@@ -37,6 +37,7 @@ enum TlsSubcommand {
 /// Connect to a server with TLS and report each check, with remedies.
 #[derive(Args, Debug)]
 struct TlsCheck {
+    /// TLS port of the server to check.
     #[arg(value_name = "HOST:PORT")]
     server: String,
     #[command(flatten)]

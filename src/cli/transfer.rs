@@ -224,7 +224,7 @@ pub fn write_subtree(
 fn check_same_type(entry: &SubtreeEntry, existing: NodeOwner, is_known: bool) -> Result<(), CliError> {
     let why = match existing {
         NodeOwner::Session(_) => "it is ephemeral",
-        _ if is_known && existing != entry.owner => "it has another type or TTL than the source; delete it first",
+        _ if is_known && existing != entry.owner => "its type or TTL differs from the source's; delete it first",
         _ => return Ok(()),
     };
     Err(CliError::Failed(format!("cannot overwrite {}: {why}. Nothing was changed", entry.path)))
@@ -238,7 +238,7 @@ fn check_same_acls(to: &mut ClientConnection, entries: &[SubtreeEntry]) -> Resul
         for (entry, existing) in entries.iter().zip(read_nodes(to, &paths, NodeParts { acl: true, types: false })?) {
             if existing.is_some_and(|(existing, _)| existing.acl != entry.acl) {
                 let remedy = "set its ACL first, or copy with --no-acl. Nothing was changed";
-                return Err(CliError::Failed(format!("cannot overwrite {}: it has another ACL than the source; {remedy}", entry.path)));
+                return Err(CliError::Failed(format!("cannot overwrite {}: its ACL differs from the source's; {remedy}", entry.path)));
             }
         }
     }

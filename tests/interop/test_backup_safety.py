@@ -133,7 +133,7 @@ def test_another_history_is_not_saved(make_server, tmp_path, other):
         follower.stop()
     before = files(backup)
     message = falconer("backup", "--follow", backup, "--server", theirs.hosts, code=2).stderr
-    assert (b"another history" if other == "twin" else b"belongs to ensemble") in message and files(backup) == before
+    assert (b"diverges from this backup" if other == "twin" else b"belongs to ensemble") in message and files(backup) == before
     with Follower(backup, "--http", f"{theirs.url},{ours.url}") as follower:
         follower.wait_until_current()
     if other == "older":

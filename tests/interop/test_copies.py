@@ -220,8 +220,8 @@ def test_overwriting_keeps_the_type_and_the_protection_or_fails(source, session,
         return falconer("cp", f"{root}/{origin}", f"{root}/{target}", "--overwrite", "--server", source.hosts, *options, code=code).stderr
 
     before = describe(session, root)
-    assert b"another ACL" in overwrite("protected", "target", code=1)
-    assert b"another type" in overwrite("container", "target", code=1) and b"another type" in overwrite("plain", "container", code=1)
+    assert b"ACL differs" in overwrite("protected", "target", code=1)
+    assert b"TTL differs" in overwrite("container", "target", code=1) and b"TTL differs" in overwrite("plain", "container", code=1)
     assert b"ephemeral" in overwrite("plain", "ephemeral", code=1)
     assert describe(session, root) == before
     overwrite("protected", "target", "--no-acl")

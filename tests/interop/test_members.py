@@ -214,7 +214,7 @@ def test_the_list_says_how_everybody_is(crew):
     def lists_the_failure():
         head, one, two, three = run()[1]
         assert head.split() == ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK", "FREE", "HEALTH"]
-        return "leader" in one and "in step" in two and "GiB" in two and three.endswith("connection refused")
+        return "leader" in one and "in sync" in two and "GiB" in two and three.endswith("connection refused")
 
     # The leader needs a moment to notice, and a busy server may miss the status timeout.
     until("server 3 is listed as down", lists_the_failure)

@@ -44,6 +44,7 @@ pub struct HistorySourceArgs {
 /// Show the changes below a path, with time and client.
 #[derive(Args, Debug)]
 pub struct HistoryCommand {
+    /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// Start at this point: a duration ago such as 1h, a time in UTC, or a zxid.
@@ -59,6 +60,7 @@ pub struct HistoryCommand {
 /// Compare a subtree at two points in time.
 #[derive(Args, Debug)]
 pub struct Diff {
+    /// Root of the subtree.
     #[arg(default_value = "/", value_parser = path::node)]
     path: String,
     /// The earlier point: a duration ago such as 1h, a time in UTC, or a zxid.

@@ -31,6 +31,7 @@ use std::path::{Path, PathBuf};
 /// Print the contents of data files, backups and ZooKeeper files.
 #[derive(Args, Debug)]
 pub struct Inspect {
+    /// Files to decode.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Print only the transactions after this zxid, such as 0x100000005. The files must be log segments.

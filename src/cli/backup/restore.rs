@@ -43,7 +43,7 @@ pub struct Restore {
     /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Id of the new server, 0 to 65534.
+    /// ID of the new server, 0 to 65534.
     #[arg(long, value_name = "N")]
     id: Option<u16>,
     /// Restore this subtree of a running ensemble.

@@ -57,7 +57,7 @@ impl<'h> BackupSource<'h> {
                 Ok(value) => Ok((value, server.url().to_owned())),
                 Err(gone @ CliError::Gone(_)) => match other_ensemble(server, &status, cluster, true)? {
                     Some(why) => reject(why),
-                    None if log_reaches(server, end) => reject(format!("has another history than this backup at zxid {}", end.zxid)),
+                    None if log_reaches(server, end) => reject(format!("diverges from this backup at zxid {}", end.zxid)),
                     None => Err(gone),
                 },
                 Err(error) => {

@@ -31,7 +31,8 @@ pub struct LiveRestoreOptions {
     /// Do not ask for confirmation.
     #[arg(long, requires = "running")]
     pub yes: bool,
-    /// Use several transactions if one is too small. Clients see the intermediate states, and an error leaves the restore incomplete.
+    /// Use several transactions if the changes do not fit in one. Clients see the intermediate states, and an error leaves the restore
+    /// incomplete.
     #[arg(long, requires = "path")]
     in_steps: bool,
     #[command(flatten)]
@@ -158,7 +159,7 @@ fn compare(wanted: BTreeMap<String, SubtreeEntry>, mut live: LiveSubtree) -> Res
             current => {
                 if let Some(ephemeral) = live.pinned.get(&path) {
                     let why =
-                        format!("it has another type than in the backup, and recreating it would delete the ephemeral node {ephemeral}");
+                        format!("its type differs from that in the backup, and recreating it would delete the ephemeral node {ephemeral}");
                     return Err(CliError::Failed(format!("cannot restore {path}: {why}; nothing was changed")));
                 }
                 counter_gaps.extend(CounterAdvance::toward(&entry, 0));

@@ -19,6 +19,7 @@ const SERVER_LIMIT: i32 = 0;
 /// List the children of nodes.
 #[derive(Args, Debug)]
 pub struct Ls {
+    /// Paths of the nodes.
     #[arg(default_value = "/", value_parser = path::node)]
     paths: Vec<String>,
     /// Also print the Stat of the node.

@@ -34,9 +34,11 @@ const TRIES: usize = 15;
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 enum MembersAction {
+    /// List the servers.
     List,
     /// Add servers, or change the addresses of members.
     Add,
+    /// Remove the servers given by id.
     Remove,
     /// Remove the servers given by id and add the others.
     Replace,
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_are_to_be() {
+    fn actions_produce_the_new_membership() {
         assert_eq!(changed(MembersAction::Add, &["4=d:1:2", "server.1=e:1:2:observer;3"]).unwrap(), "1e-2b3c-4d");
         assert_eq!(changed(MembersAction::Remove, &["1", "3"]).unwrap(), "2b");
         assert_eq!(changed(MembersAction::Replace, &["2", "5=f:1:2;9"]).unwrap(), "1a3c-5f");

@@ -19,6 +19,8 @@ const STATS: &str = "zookeeper_stats";
 const UNLIMITED: QuotaValues = QuotaValues { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
 
 /// Set a quota on the node count and data size of a subtree.
+///
+/// The limits apply only if the server has enforceQuota (features.enforce_quota) set.
 #[derive(Args, Debug)]
 #[group(id = "limits", required = true, multiple = true, args = ["nodes", "bytes", "nodes_hard", "bytes_hard"])]
 pub struct SetQuota {

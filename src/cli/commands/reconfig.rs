@@ -46,7 +46,7 @@ pub struct ReconfigArgs {
     #[arg(long, value_name = "SERVERS")]
     add: Option<String>,
     /// IDs of the servers to remove: N,...
-    #[arg(long, value_name = "NUMBERS")]
+    #[arg(long, value_name = "IDS")]
     remove: Option<String>,
     /// Replace the whole membership with these servers.
     #[arg(long, value_name = "SERVERS", conflicts_with_all = ["add", "remove", "file"])]
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_as_zookeepers_command_line_takes_them() {
+    fn zkcli_options_produce_the_new_membership() {
         let now = List::parse("server.1=a:1:2;9\nserver.2=b:1:2;9").unwrap();
         let none = || ReconfigArgs { add: None, remove: None, members: None, file: None, version: None };
         let ids = |asked: ReconfigArgs| asked.next(&now).map(|list| list.servers().iter().map(|server| server.id).collect::<Vec<_>>());
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn only_options_that_are_known_so_get_another_dash() {
+    fn only_known_single_dash_options_are_rewritten() {
         let read = |line: &str| with_two_dashes(line.split(' ').map(Into::into)).collect::<Vec<_>>().join(" ".as_ref());
         assert_eq!(read("falconer reconfig -v 1 -add 3=c -remove 1"), "falconer reconfig -v 1 --add 3=c --remove 1");
         assert_eq!(read("reconfig -file new"), "reconfig --file new");

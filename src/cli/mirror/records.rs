@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_path_is_a_name() {
+    fn paths_round_trip_through_node_names() {
         for path in ["/", "/app", "/a/b%2Fc", "/%25", "/a%/b"] {
             assert!(!name(path).contains('/'), "{path}");
             assert_eq!(top(&name(path)), path);

@@ -304,14 +304,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pasted_lines_are_commands_of_their_own() {
+    fn pasted_lines_are_separate_commands() {
         assert_eq!(commands("ls /"), ["ls /"]);
         assert_eq!(commands("create /a 1\ncreate /b 'two\nlines'\nls /\n"), ["create /a 1", "create /b 'two\nlines'", "ls /"]);
         assert_eq!(commands("create /a 'x\nls /"), ["create /a 'x\nls /"], "the unterminated quote is reported on execution");
     }
 
     #[test]
-    fn passwords_are_not_kept() {
+    fn the_history_omits_passwords() {
         for line in ["addauth digest a:b", " addAuth digest a:b", "'addauth' digest 'a:b", "adauth digest a:b"] {
             assert!(has_password(line), "{line}");
         }

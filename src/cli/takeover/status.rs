@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn problems_are_named() {
+    fn problems_are_reported() {
         let members = [1, 2, 3].map(|id| Member::new(id, "new".into(), 2888));
         let statuses = [
             Ok(ShadowStatus { behind: BEHIND_MAX + 1, ..following() }),

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_in_words() {
+    fn change_counts_are_formatted() {
         let mut tally = ChangeCounts { created: 1, ..ChangeCounts::default() };
         tally += ChangeCounts { set: 1, deleted: 2, ..ChangeCounts::default() };
         assert_eq!(
