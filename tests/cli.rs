@@ -212,7 +212,7 @@ fn recover_names_the_corruption_and_the_loss() {
     assert_eq!(recover().0, 1, "a running server locks the directory");
     assert!(server.terminate().0.success());
     let (code, text) = recover();
-    assert!(code == 0 && text.starts_with("sound: no snapshot and the log up to zxid 0x"), "{text}");
+    assert!(code == 0 && text.starts_with("intact: no snapshot and the log up to zxid 0x"), "{text}");
     let log = dir.path().join("log.0000");
     let mut bytes = std::fs::read(&log).unwrap();
     let at = bytes.windows(4).position(|w| w == b"/n10").expect("the log contains the path");

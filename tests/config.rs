@@ -337,7 +337,7 @@ fn an_unsupported_protection_is_an_error() {
         let key = demand.split('=').next().unwrap();
         for prefix in ["", "zookeeper."] {
             let line = error("zoo.cfg", &format!("dataDir=/d\nclientPort=1\n{prefix}{demand}\n"));
-            assert!(line.starts_with(&format!("zoo.cfg:3: {prefix}{key} asks for protection that would be missing: ")), "{line}");
+            assert!(line.starts_with(&format!("zoo.cfg:3: {prefix}{key} requests a protection that Falconer cannot provide: ")), "{line}");
         }
         for nothing in ["", "false"].into_iter().take(if demand.to_lowercase().ends_with("true") { 2 } else { 1 }) {
             assert!(load_text("zoo.cfg", &format!("dataDir=/d\nclientPort=1\n{key}={nothing}\n")).is_ok(), "{key}={nothing}");

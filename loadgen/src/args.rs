@@ -227,6 +227,7 @@ pub struct TargetArgs {
 /// Load intensity and duration. Omitted options take their values from the workload.
 #[derive(Args, Clone, Debug)]
 pub struct LoadArgs {
+    /// Number of connections, each with its own session.
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub connections: Option<u32>,
     /// Maximum in-flight operations per connection.
@@ -338,10 +339,13 @@ pub struct FillOptions {
     /// Bytes of data per node.
     #[arg(long, short, default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=8 << 20))]
     pub size: u32,
+    /// Number of connections.
     #[arg(long, short, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,
+    /// Maximum in-flight creates per connection.
     #[arg(long, short, default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub outstanding: u32,
+    /// Number of load generator threads.
     #[arg(long, short, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
 }

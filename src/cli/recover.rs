@@ -78,5 +78,5 @@ fn describe(found: &RecoveredLog) -> String {
     };
     let missing =
         found.missing().map(|zxid| format!("\nother servers acknowledged transactions up to zxid {zxid}, which this server does not have"));
-    format!("sound: {snapshot} and the log up to zxid {}{torn}{}", found.tail.zxid, missing.unwrap_or_default())
+    format!("intact: {snapshot} and the log up to zxid {}{torn}{}", found.tail.zxid, missing.unwrap_or_default())
 }

@@ -39,10 +39,10 @@ pub fn segment<D: Disk>(disk: &D, slot: u32, mut on_item: impl FnMut(SegmentItem
                     Err(_) => break "a batch with a valid checksum is malformed",
                 }
             }
-            Ok(ScanStep::End(ScanEnd::Clean | ScanEnd::Continued)) => break "nothing was written behind this",
-            Ok(ScanStep::End(ScanEnd::Stale)) => break "behind this lies an earlier use of the file",
-            Ok(ScanStep::End(ScanEnd::Torn)) => break "a write that was broken off",
-            Ok(ScanStep::End(ScanEnd::Garbage)) => break "this is no frame",
+            Ok(ScanStep::End(ScanEnd::Clean | ScanEnd::Continued)) => break "end of the written data",
+            Ok(ScanStep::End(ScanEnd::Stale)) => break "stale data from an earlier use of the file follows",
+            Ok(ScanStep::End(ScanEnd::Torn)) => break "torn write",
+            Ok(ScanStep::End(ScanEnd::Garbage)) => break "invalid frame",
             Err(ScanFault { kind: ScanFaultKind::Io(errno), .. }) => return Err(errno),
             Err(ScanFault { kind: ScanFaultKind::Inconsistent(why), .. }) => break why,
             Err(ScanFault { kind: ScanFaultKind::Batch(_), .. }) => break "a batch is malformed",

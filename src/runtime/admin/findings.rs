@@ -159,7 +159,7 @@ impl FindingList {
         if leaders.len() > 1 {
             let what = format!("Found {} separate ensembles with different data, led by {}.", leaders.len(), leaders.join(" and "));
             let advice =
-                "One was bootstrapped again. Pick the one to keep; stop the other servers, move their data aside and restart them.";
+                "A second ensemble was bootstrapped. Pick the one to keep; stop the other servers, move their data aside and restart them.";
             self.add(Severity::Broken, what, advice);
         }
         let alone = listed.is_empty() && servers.len() < 2;

@@ -700,7 +700,7 @@ pub static SETTINGS: &[Setting] = &[
         "sasl.principal_rules",
         "security.auth_to_local",
         "Rules that map Kerberos principals to the names used in ACLs. The first matching rule applies.",
-        "DEFAULT, or RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g, or several",
+        "DEFAULT, or `RULE:[PARTS:FORMAT](REGEX)s/FROM/TO/g`, or several",
         |c, text| (c.sasl.principal_rules = text.into(), !text.trim().is_empty()).1,
         |c| Some(c.sasl.principal_rules.clone()),
     ),

@@ -181,7 +181,7 @@ fn apply_one<'p>(property: &'p Property, deferred: &mut DeferredKeys<'p>, builde
         return Ok(());
     }
     if let Some(why) = known::unsupported_protection(key, &value) {
-        let what = format!("{} asks for protection that would be missing: {why}", property.key);
+        let what = format!("{} requests a protection that Falconer cannot provide: {why}", property.key);
         return Err(ConfigError::Refused { place: place.clone(), what });
     }
     if let Some(protection) = known::requested_protection(key).filter(|_| value == "true") {
