@@ -15,6 +15,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap/memory.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
+    "src/wire/prefetch.rs",
     "src/wire/text.rs",
     "src/runtime/ring/epoll.rs",
     "src/runtime/ring/uring.rs",

@@ -24,6 +24,9 @@ const SLEEP_MS_MAX: u64 = 500;
 /// Interval for releasing this thread's empty pages. The allocator does so unprompted only while the thread allocates.
 const RELEASE_EVERY_MS: u64 = 1000;
 
+/// Completions that are handled while the state for a later one is loaded.
+const PREFETCH_DISTANCE: usize = 2;
+
 /// The event loop of one core: a shard, and on one core also the pipeline.
 pub struct CoreLoop {
     server: Arc<ServerShared>,
@@ -115,7 +118,11 @@ impl CoreLoop {
 
     fn handle_events(&mut self, now: ClockReading) {
         let mut events = std::mem::take(&mut self.events);
-        for event in events.drain(..) {
+        let mut remaining = events.drain(..);
+        while let Some(event) = remaining.next() {
+            if let Some(later) = remaining.as_slice().get(PREFETCH_DISTANCE) {
+                self.shard.prefetch(later);
+            }
             match event {
                 IoEvent::Bell => self.drain_mailbox(now),
                 IoEvent::LinkReceived { .. } | IoEvent::LinkSent { .. } => {
@@ -124,6 +131,7 @@ impl CoreLoop {
                 _ => self.shard.handle(&mut self.ring, event),
             }
         }
+        drop(remaining);
         self.events = events;
     }
 

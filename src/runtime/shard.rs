@@ -146,6 +146,14 @@ impl ShardDriver {
 
     // ---- events
 
+    /// Starts loading the state that handling `event` needs. The kernel's work on many sockets evicts it from the CPU cache.
+    #[inline]
+    pub fn prefetch(&self, event: &IoEvent) {
+        if let IoEvent::Received { token, .. } | IoEvent::Sent { token, .. } = event {
+            self.machine.prefetch_conn(ConnId::new(token.slot, token.generation));
+        }
+    }
+
     /// Handles one I/O completion.
     pub fn handle(&mut self, ring: &mut IoRing, event: IoEvent) {
         match event {

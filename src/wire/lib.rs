@@ -15,6 +15,8 @@ pub mod limits;
 pub mod marks;
 pub mod members;
 pub mod operation;
+#[doc(hidden)]
+pub mod prefetch;
 pub mod raw_batch;
 pub mod record;
 pub mod request;

@@ -5,6 +5,7 @@
 
 use super::conn::{ClientConn, ConnPhase, ConnStats};
 use crate::conn_id::ConnId;
+use falconer_wire::prefetch;
 use std::net::SocketAddr;
 
 /// Resources that connections hold. The fields are those of the same names in `ShardStats`.
@@ -67,6 +68,12 @@ impl ConnectionTable {
 
     pub fn get(&self, id: ConnId) -> Option<&ClientConn> {
         self.slots.get(id.slot())?.as_deref().filter(|conn| conn.id == id)
+    }
+
+    /// Starts loading a connection that is about to be used into the CPU cache.
+    #[inline]
+    pub fn prefetch(&self, id: ConnId) {
+        self.slots.get(id.slot()).into_iter().flatten().for_each(|conn| prefetch::value::<ClientConn>(conn));
     }
 
     /// Borrows a connection in place, for changes that do not affect its usage.

@@ -62,6 +62,12 @@ impl Shard {
         std::iter::repeat_with(|| self.take_output(id)).take_while(|chunk| !chunk.is_empty()).flatten().collect()
     }
 
+    /// Hints that the host is about to report an event of this connection.
+    #[inline]
+    pub fn prefetch_conn(&self, id: ConnId) {
+        self.conns.prefetch(id);
+    }
+
     /// Reports that the kernel has accepted the bytes from `take_output`, and recycles their buffer.
     pub fn sent(&mut self, id: ConnId, buffer: Vec<u8>) {
         self.actions.recycle_output(buffer);

@@ -9,6 +9,7 @@ use crate::feed::{ChangeBatch, ChangeCursor, SubtreeWalk};
 use crate::tree::path;
 use falconer_wire::feed::FeedPosition;
 use falconer_wire::limits::BATCH_TXNS_MAX;
+use falconer_wire::prefetch;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -64,6 +65,11 @@ fn find(by_conn: &mut [Option<Box<(ConnId, Consumer)>>], id: ConnId) -> Option<&
     by_conn.get_mut(id.slot())?.as_deref_mut().filter(|(own, _)| *own == id).map(|(_, consumer)| consumer)
 }
 
+#[inline]
+fn prefetch_consumer(by_conn: &[Option<Box<(ConnId, Consumer)>>], id: ConnId) {
+    by_conn.get(id.slot()).into_iter().flatten().for_each(|entry| prefetch::value(&**entry));
+}
+
 impl Consumers {
     pub fn is_empty(&self) -> bool {
         self.by_path.is_empty()
@@ -75,6 +81,12 @@ impl Consumers {
 
     pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Consumer> {
         find(&mut self.by_conn, id)
+    }
+
+    /// Starts loading a consumer that is about to run into the CPU cache.
+    #[inline]
+    pub fn prefetch(&self, id: ConnId) {
+        prefetch_consumer(&self.by_conn, id);
     }
 
     /// Adds a consumer that is not idle to a connection that has none.
@@ -115,6 +127,7 @@ impl Consumers {
         let Consumers { by_conn, by_path, idle_count, .. } = self;
         let mut wake = |idle: &mut Vec<ConnId>| {
             let count = idle.len();
+            idle.iter().for_each(|id| prefetch_consumer(by_conn, *id));
             for id in idle.drain(..) {
                 let consumer = find(by_conn, id).expect("a listed consumer exists");
                 (consumer.is_idle, consumer.cursor) = (false, ChangeCursor::at(start));

@@ -18,6 +18,8 @@ use std::sync::Arc;
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// Work of running a reader, excluding that of its changes.
 const RUN_WORK: u64 = 300;
+/// Readers that run while the state of a later one is loaded.
+const PREFETCH_DISTANCE: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Reader {
@@ -163,6 +165,11 @@ impl Shard {
             && self.actions.event_flushes() < flushes_max
             && let Some(reader) = self.readers.ready.pop()
         {
+            // With many consumers, each has left the cache since the last change.
+            if let Some(Reader::Feed(id)) = self.readers.ready.queue.get(PREFETCH_DISTANCE) {
+                self.conns.prefetch(*id);
+                self.consumers.prefetch(*id);
+            }
             work += self.run_reader(reader);
         }
         let sent = self.consumers.take_changes_sent();
