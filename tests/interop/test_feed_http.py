@@ -3,6 +3,7 @@
 import base64
 import http.client
 import json
+import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
@@ -121,6 +122,19 @@ def test_a_position_from_before_a_restore_is_an_error(served):
     assert (name, error["reason"]) == ("end", "restored")
     response = request(server, "GET", "/api/feed?path=/", {"Last-Event-ID": resumed.last_id})
     assert (response.status, json.loads(response.body)) == (410, error)
+
+
+def test_a_zxid_that_an_offline_restore_discarded_is_an_error(served, make_server, tmp_path):
+    server, client = served
+    kept = client.set_data("/", b"kept").mzxid
+    (tmp_path / "backup").write_bytes(request(server, "GET", "/commands/snapshot", token(server)).body)
+    discarded = client.set_data("/", b"discarded").mzxid
+    restored = make_server(with_admin_port())
+    subprocess.run([servers.BINARY, "restore", tmp_path / "backup", "--data-dir", restored.data_dir], check=True, timeout=30)
+    assert wire.open_session(wait_until_ready(restored.start()).port).set_data("/", b"new").mzxid > discarded > kept
+    response = request(restored, "GET", f"/api/feed?path=/&from={discarded}")
+    assert response.status == 410
+    assert json.loads(response.body)["reason"] in ("not_in_history", "too_old")
 
 
 def test_an_anonymous_consumer_sees_only_world_readable_nodes(served):

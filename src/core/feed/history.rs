@@ -23,17 +23,30 @@ const STEP_WORK: u64 = 25;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangeCursor {
     pub position: FeedPosition,
-    /// False if only the zxid is known, which then need not be that of a transaction.
-    has_chain: bool,
+    precision: CursorPrecision,
+}
+
+/// What a cursor knows of its position. The first scan finds the rest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum CursorPrecision {
+    Position,
+    /// Only the zxid, which must be in this history.
+    Zxid,
+    /// Only a zxid, which need not be that of a transaction.
+    LowerBound,
 }
 
 impl ChangeCursor {
     pub fn at(position: FeedPosition) -> ChangeCursor {
-        ChangeCursor { position, has_chain: true }
+        ChangeCursor { position, precision: CursorPrecision::Position }
+    }
+
+    pub fn at_zxid(zxid: Zxid) -> ChangeCursor {
+        ChangeCursor { precision: CursorPrecision::Zxid, ..ChangeCursor::after(zxid) }
     }
 
     pub fn after(zxid: Zxid) -> ChangeCursor {
-        ChangeCursor { position: FeedPosition { zxid, ..FeedPosition::default() }, has_chain: false }
+        ChangeCursor { position: FeedPosition { zxid, ..FeedPosition::default() }, precision: CursorPrecision::LowerBound }
     }
 }
 
@@ -221,7 +234,13 @@ impl ChangeHistory {
     /// Compares the cursor with `own`, this history's last position at or before the cursor's zxid. Completes a cursor without a chain.
     fn check(&self, cursor: &mut ChangeCursor, own: FeedPosition) -> Result<(), FeedError> {
         // A server that has no batch yet may still adopt another cluster id, so that field is checked only when a feed starts.
-        if cursor.has_chain && (cursor.position.zxid, cursor.position.chain) != (own.zxid, own.chain) {
+        let is_in_history = match cursor.precision {
+            CursorPrecision::Position => (cursor.position.zxid, cursor.position.chain) == (own.zxid, own.chain),
+            // A zxid between two epochs of this history belongs to transactions that a restore or a recovery has discarded.
+            CursorPrecision::Zxid => cursor.position.zxid == own.zxid,
+            CursorPrecision::LowerBound => true,
+        };
+        if !is_in_history {
             return Err(FeedError::NotInHistory { newest: self.tip.zxid });
         }
         *cursor = ChangeCursor::at(own);

@@ -77,7 +77,7 @@ impl Shard {
         let now = self.history.position_of_view(self.state.applied());
         let cursor = match params.start {
             FeedStart::Now | FeedStart::Snapshot => ChangeCursor::at(now),
-            FeedStart::Zxid(zxid) => ChangeCursor::after(zxid),
+            FeedStart::Zxid(zxid) => ChangeCursor::at_zxid(zxid),
             FeedStart::Position(position) if position.cluster != now.cluster => return self.fail_feed(conn, FeedError::OtherEnsemble),
             FeedStart::Position(position) => ChangeCursor::at(position),
         };
