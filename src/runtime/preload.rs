@@ -6,13 +6,12 @@
 
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
-use crate::os::sys;
 use crate::os::sys::hash_seed;
-use falconer_core::log::recovery::{RecoveredLog, named_snapshot};
+use crate::os::{memory, sys};
+use falconer_core::log::recovery::{RecoveredLog, SnapshotVerdict, named_snapshot};
 use falconer_core::log::snapshot::{self, SnapshotPointer};
-use falconer_core::pipeline::replay;
-use falconer_core::tree::TreeState;
 use falconer_core::tree::snapshot::{LoadJob, SnapshotLoader};
+use falconer_core::tree::{LogReplayer, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
 use std::io;
@@ -22,6 +21,8 @@ use std::thread::{Builder, JoinHandle};
 
 /// Maximum number of batches or snapshot chunks read but not yet applied.
 const READ_AHEAD: usize = 32;
+/// Snapshot size from which the load uses huge pages. Partly used ones cost some tens of MiB.
+const HUGE_PAGES_FROM_BYTES: u64 = 256 << 20;
 
 /// A locked data directory that this process has written, with the results of recovering and loading it.
 pub struct PreparedData {
@@ -39,13 +40,21 @@ pub enum SnapshotPreload {
 }
 
 impl SnapshotPreload {
-    /// Starts loading on a new thread, which adds its progress to `read_bytes`.
-    pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<SnapshotPreload> {
+    /// Starts loading on a new thread, which adds its progress to `read_bytes`. Its verdict saves recovery from reading the file too.
+    pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
+        let (on_verified, verified) = mpsc::channel();
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
-            Some((pointer, load_snapshot(&disk, pointer, cluster, &read_bytes)?))
+            if pointer.bytes >= HUGE_PAGES_FROM_BYTES {
+                memory::use_huge_pages();
+            }
+            let loader = read_snapshot(&disk, pointer, cluster, &read_bytes)?;
+            // Recovery may have failed already.
+            let _ = on_verified.send(pointer);
+            Some((pointer, loader.finish_with(run_on_all_cpus).ok()?))
         };
-        Ok(SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load)?))
+        let loader = Builder::new().name("loader".into()).spawn(load)?;
+        Ok((SnapshotPreload::Loading(loader), Box::new(move || verified.recv().ok())))
     }
 
     /// Waits for the load, and returns the state if it starts from the `wanted` snapshot.
@@ -60,9 +69,9 @@ impl SnapshotPreload {
     }
 }
 
-/// Loads a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular load path hits the
-/// same error and reports it.
-fn load_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_bytes: &AtomicU64) -> Option<TreeState> {
+/// Stores the nodes of a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular
+/// load path hits the same error and reports it.
+fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_bytes: &AtomicU64) -> Option<SnapshotLoader> {
     let ((sender, chunks), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         let hand_on = |chunk: &[u8]| {
@@ -85,7 +94,7 @@ fn load_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_
         }
         reader.join().expect("the loader thread panicked").ok()
     })?;
-    (found == pointer).then(|| loader.finish_with(run_on_all_cpus).ok())?
+    (found == pointer).then_some(loader)
 }
 
 fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
@@ -105,7 +114,7 @@ fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
 pub fn replay_log(
     disk: &FileDisk,
     recovered: &RecoveredLog,
-    mut state: TreeState,
+    state: TreeState,
     report: impl Fn(u64) + Send,
 ) -> Result<TreeState, StartError> {
     if state.applied() == recovered.committed {
@@ -121,12 +130,13 @@ pub fn replay_log(
     };
     std::thread::scope(|scope| {
         let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read)?;
+        let mut replayer = LogReplayer::new(state);
         for batch in batches {
-            replay(&mut state, &batch);
+            replayer.apply(&batch);
             // The reader exits after the last batch.
             let _ = recycle.send(batch.into_buffer());
         }
         reader.join().expect("the loader thread panicked")?;
-        Ok(state)
+        Ok(replayer.finish())
     })
 }

@@ -132,7 +132,11 @@ fn run(
         preload = Some(SnapshotPreload::Loaded(Box::new(state)));
         recovered.next_run(false)
     } else {
-        data_dir::recover(&disk, &config, is_new, || preload = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok())?
+        data_dir::recover(&disk, &config, is_new, || {
+            let (begun, verdict) = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok()?;
+            preload = Some(begun);
+            Some(verdict)
+        })?
     };
     let recovered = recovered.salted(random()? as u64);
     let membership_file = MembershipFile::of(&config);
@@ -338,6 +342,7 @@ impl RunningServer {
     /// Starts the pipeline once every core has its view of the tree. In an ensemble that also waits until peers can connect.
     fn begin(&mut self) -> Result<(), StartError> {
         let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
+        memory::stop_using_huge_pages();
         if self.server.pipeline < self.server.shards {
             // A small machine has no idle core for that thread, and it would delay a shard's clients.
             memory::stop_prefaulting();

@@ -256,16 +256,35 @@ pub fn open<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
 /// Like [`open`]. `is_new` is the operator's request to bootstrap a new ensemble; it is ignored if the directory has a history or replaces
 /// a corrupt one. `settled` is called once reads are known to come from stable storage.
 pub fn open_as<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
-    let found = sync_and_inspect(disk, settled)?.next_run(is_new);
+    let found = sync_and_inspect(disk, without_verdict(settled))?.next_run(is_new);
     found.begin_run(disk)?;
     Ok(found)
 }
 
-/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`].
+/// Waits for another thread that reads the [`named_snapshot`], and returns that snapshot if its file is intact.
 #[doc(hidden)]
-pub fn sync_and_inspect<D: Disk>(disk: &D, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
+pub type SnapshotVerdict = Box<dyn FnOnce() -> Option<SnapshotPointer>>;
+
+pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option<SnapshotVerdict> {
+    || {
+        settled();
+        None
+    }
+}
+
+/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it returns a verdict, the log is scanned on the assumption
+/// that the snapshot is intact, and the inspection is repeated if it is not.
+#[doc(hidden)]
+pub fn sync_and_inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<SnapshotVerdict>) -> Result<RecoveredLog, RecoveryError> {
     sync_and_drop_caches(disk)?;
-    settled();
+    if let Some(verdict) = settled()
+        && let Some((named, _)) = named_snapshot(disk)
+    {
+        let found = inspect_assuming(disk, Some(named));
+        if verdict() == Some(named) {
+            return found;
+        }
+    }
     inspect(disk)
 }
 
@@ -304,10 +323,15 @@ pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
 
 /// Reads and validates the directory without modifying it.
 pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
+    inspect_assuming(disk, None)
+}
+
+/// `intact`: a snapshot whose file need not be verified.
+fn inspect_assuming<D: Disk>(disk: &D, intact: Option<SnapshotPointer>) -> Result<RecoveredLog, RecoveryError> {
     let (superblock, spare) = read_superblock(disk)?;
     let slots = SegmentSlots::read(disk, &superblock)?;
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
-    let start = choose_start(disk, &superblock, &slots, &snapshots)?;
+    let start = choose_start(disk, &superblock, &slots, &snapshots, intact)?;
     let floor = start.snapshot.map_or(LogPosition::default(), |s| s.position);
     let (older, needed) = slots.run.split_at(start.first_segment);
     let mut log = scan_log(disk, &superblock, needed, floor)?;
@@ -428,6 +452,7 @@ fn choose_start<D: Disk>(
     superblock: &Superblock,
     slots: &SegmentSlots,
     files: &SnapshotFiles,
+    intact: Option<SnapshotPointer>,
 ) -> Result<RecoveryStart, RecoveryError> {
     let Some(pointer) = superblock.snapshot else {
         let start = RecoveryStart { snapshot: None, first_segment: 0, fell_back: None };
@@ -436,7 +461,8 @@ fn choose_start<D: Disk>(
             _ => Ok(start),
         };
     };
-    let bad = match verify(disk, superblock, pointer.position.zxid) {
+    let verified = if intact == Some(pointer) { Ok(pointer) } else { verify(disk, superblock, pointer.position.zxid) };
+    let bad = match verified {
         Ok(found) if found == pointer => {
             // After a peer's snapshot has replaced the log, there may be no segment yet.
             let alone = slots.run.is_empty() && superblock.log_floor > 0;

@@ -12,7 +12,9 @@ use super::DiskFailure;
 use super::disk::{Disk, Errno};
 use super::feed::{LogReadError, LogReaderMap};
 use super::load::copy;
-use super::recovery::{LogCorruption, RecoveredLog, RecoveryError, read_superblock, sync_and_inspect, to_recovery_error};
+use super::recovery::{
+    LogCorruption, RecoveredLog, RecoveryError, SnapshotVerdict, read_superblock, sync_and_inspect, to_recovery_error, without_verdict,
+};
 use super::scan::{LogSegment, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::slots::SegmentSlots;
@@ -91,14 +93,14 @@ impl fmt::Display for CorruptRange {
 /// Like [`super::recovery::open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a
 /// [`CorruptRange`] and no history.
 pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
-    let found = inspect(disk, settled)?.next_run(is_new);
+    let found = inspect(disk, without_verdict(settled))?.next_run(is_new);
     found.begin_run(disk)?;
     Ok(found)
 }
 
 /// The part of [`open`] that modifies nothing.
 #[doc(hidden)]
-pub fn inspect<D: Disk>(disk: &D, settled: impl FnOnce()) -> Result<RecoveredLog, RecoveryError> {
+pub fn inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<SnapshotVerdict>) -> Result<RecoveredLog, RecoveryError> {
     match sync_and_inspect(disk, settled) {
         Err(RecoveryError::Corrupt(corruption)) => match scan_for_repair(disk, &corruption)? {
             Some(found) => Ok(found),

@@ -4,7 +4,7 @@ use crate::log::disk::Disk;
 use crate::log::recovery::{RecoveredLog, RecoveryError};
 use crate::log::snapshot::{self, SnapshotPointer};
 use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
-use crate::tree::{ApplyOptions, ApplyOutput, TreeState};
+use crate::tree::{ApplyOptions, ApplyOutput, LogReplayer, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
 
@@ -29,15 +29,16 @@ pub fn load_state<D: Disk>(
     seed: u64,
     report: impl Fn(u64),
 ) -> Result<TreeState, LoadError> {
-    let mut state = if recovered.snapshot.is_some() {
+    let state = if recovered.snapshot.is_some() {
         let mut loader = SnapshotLoader::with_seed(true, seed);
         recovered.load_snapshot(disk, |chunk| loader.push(chunk), |bytes, _total| report(bytes))?;
         loader.finish()?
     } else {
         TreeState::with_seed(true, seed)
     };
-    recovered.replay(disk, until, |batch| replay(&mut state, batch), |bytes, _total| report(bytes))?;
-    Ok(state)
+    let mut replayer = LogReplayer::new(state);
+    recovered.replay(disk, until, |batch| replayer.apply(batch), |bytes, _total| report(bytes))?;
+    Ok(replayer.finish())
 }
 
 /// Loads the `TreeState` from a snapshot of this ensemble. `progress` is called as bytes are read.
@@ -56,7 +57,7 @@ pub fn load_snapshot<D: Disk>(
     Ok(loader.finish()?)
 }
 
-/// Applies the next batch of the log without producing responses or watch events.
+/// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`] is faster for many batches.
 pub fn replay(state: &mut TreeState, batch: &Batch) {
     let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
     for txn in batch.txns() {

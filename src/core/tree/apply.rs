@@ -319,7 +319,8 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     fn find_with_hints(&mut self, path: &str) -> ApplyResult<NodeLocation> {
         let TreeState { view, heap, hints, .. } = &mut *self.state;
-        view.root.nodes.find_with_hints(heap.mem(), path, hints).ok_or("node does not exist")
+        let found = view.root.nodes.find_with_hints(heap.mem(), path, hints);
+        found.or_else(|| self.state.find_unindexed(path)).ok_or("node does not exist")
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
@@ -340,14 +341,19 @@ impl<'t> TxnApplier<'_, '_, 't> {
     ) -> ApplyResult<NodeLocation> {
         let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
         let (hashed, parent_number) = (HashedPath::of(path), self.parent_number(parent_path)?);
-        let mut location = self.vacant_location(path, parent_number, parent_creates)?;
         let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
+        self.reserve_name(path::name(path), parent_number, parent_creates)?;
         self.state.begin_create(parent_number, parent_path);
         let data_bytes = data.map_or(0, <[u8]>::len);
         let head = NodeHeader::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
         let (heap, root) = self.state.parts();
-        let created = root.nodes.create(heap, &mut location, &NodeInit { head, owner, path, data });
+        let (location, created) = root.nodes.create(heap, &NodeInit { head, owner, path, data });
         root.data_bytes += (path.len() + data_bytes) as u64;
+        if self.state.unindexed.is_open() {
+            self.state.unindexed.push(location);
+        } else {
+            self.state.view.root.nodes.index(&mut self.state.heap, location);
+        }
         self.state.create_run.add(created);
         self.state.after_stat_change(location.handle, hashed);
         self.state.digest_data(location, hashed);
@@ -371,15 +377,14 @@ impl<'t> TxnApplier<'_, '_, 't> {
         Ok(root.nodes.number(heap, &mut location))
     }
 
-    /// Returns the location for a new node. `creates` is the parent's number of child creations, including this one.
-    fn vacant_location(&self, path: &str, parent: u32, creates: u32) -> ApplyResult<NodeLocation> {
-        let (nodes, mem) = (self.state.view.root.nodes, self.state.heap.mem());
-        let (location, parent) = (nodes.locate(mem, path), nodes.extra(mem, parent).expect("the parent has a number"));
-        match NodeOwner::of(parent.owner) {
-            _ if !location.handle.is_none() => Err("node already exists"),
+    /// The last check of a create, after which it cannot fail. `creates` is the parent's number of child creations, including this one.
+    fn reserve_name(&mut self, name: &str, parent: u32, creates: u32) -> ApplyResult<()> {
+        let (heap, root) = self.state.parts();
+        let record = root.nodes.extra(heap.mem(), parent).expect("the parent has a number");
+        match NodeOwner::of(record.owner) {
             NodeOwner::Session(_) => Err("parent is ephemeral"),
-            _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
-            _ => Ok(location),
+            _ if creates != record.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
+            _ => root.nodes.reserve_name(heap, parent, name).then_some(()).ok_or("node already exists"),
         }
     }
 

@@ -16,9 +16,10 @@
 
 mod memory;
 
-pub use memory::{PrefaultTask, set_prefaulter};
+pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
+use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject, shadow};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -130,14 +131,7 @@ impl<'a> HeapRef<'a> {
     /// Prefetches one word of the object. The header is word 0.
     #[inline]
     pub(super) fn prefetch_word(self, handle: HeapHandle, word: usize) {
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: a prefetch is a hint and never faults.
-        unsafe {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            _mm_prefetch::<_MM_HINT_T0>(self.base.wrapping_add(handle.0 as usize + word).cast());
-        }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = (handle, word);
+        prefetch::line(self.base.wrapping_add(handle.0 as usize + word).cast());
     }
 }
 

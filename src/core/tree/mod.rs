@@ -35,6 +35,7 @@ mod quota_tests;
 mod reap;
 mod removal;
 pub mod replacement;
+mod replay;
 mod run;
 mod scrub;
 mod search;
@@ -50,9 +51,10 @@ pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
-pub use heap::{PrefaultTask, set_prefaulter};
+pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
 pub(crate) use hints::ParentHints;
 pub use quota::{Quota, QuotaValues};
+pub use replay::LogReplayer;
 pub use scrub::TreeDamage;
 pub(crate) use scrub::TreeScrub;
 pub use search::SearchResult;
@@ -85,6 +87,7 @@ pub struct TreeState {
     compaction: Option<compaction::CompactionCursor>,
     hints: ParentHints,
     create_run: run::CreateRun,
+    unindexed: replay::UnindexedNodes,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
 }
@@ -121,8 +124,9 @@ impl TreeState {
             let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
             let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
             let (heap, root) = state.parts();
-            let mut location = root.nodes.locate(heap.mem(), path);
-            let added = root.nodes.create(heap, &mut location, &init);
+            assert!(root.nodes.reserve_name(heap, parent, path::name(path)));
+            let (mut location, added) = root.nodes.create(heap, &init);
+            root.nodes.index(heap, location);
             root.nodes.count_above(heap, parent, added);
             root.data_bytes += path.len() as u64;
             match path {
@@ -156,8 +160,8 @@ impl TreeState {
             skipped: 0,
         };
         let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root };
-        let (reap, long_data, hints, create_run) = Default::default();
-        TreeState { heap, view, acls: table, reap, long_data, compaction: None, hints, create_run, admissions: BTreeMap::new() }
+        let (reap, long_data, hints, create_run, unindexed) = Default::default();
+        TreeState { heap, view, acls: table, reap, long_data, compaction: None, hints, create_run, unindexed, admissions: BTreeMap::new() }
     }
 
     /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.

@@ -351,7 +351,8 @@ impl NodeStore {
 
     #[inline]
     pub(super) fn find(self, mem: HeapRef<'_>, path: &str) -> Option<NodeLocation> {
-        Some(self.locate(mem, path)).filter(|location| !location.handle.is_none())
+        let key = self.key(path);
+        self.index.find(mem, key, |handle| self.is_at(mem, handle, path)).map(|handle| NodeLocation { handle, key })
     }
 
     /// Like [`NodeStore::find`], but faster for a path whose parent is among the `hints`, to which it adds that parent.
@@ -413,14 +414,6 @@ impl NodeStore {
     #[inline]
     pub(super) fn numbered(self, mem: HeapRef<'_>, number: u32) -> HeapHandle {
         NodeExtra::read(self.extras.get(mem, number)).node
-    }
-
-    /// Returns the location for `path`. Its handle is null if the node does not exist.
-    #[inline]
-    pub(super) fn locate(self, mem: HeapRef<'_>, path: &str) -> NodeLocation {
-        let key = self.key(path);
-        let found = self.index.find(mem, key, |handle| self.is_at(mem, handle, path));
-        NodeLocation { handle: found.unwrap_or(HeapHandle::NONE), key }
     }
 
     #[inline(always)]
@@ -499,6 +492,12 @@ impl NodeStore {
         self.len += 1;
     }
 
+    /// Adds stored nodes to the index, given their [`super::trie::entry`]. Sorted entries are inserted fastest.
+    pub(super) fn index_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
+        self.index.insert_entries(heap, entries);
+        self.len += entries.len() as u64;
+    }
+
     /// Fills the empty index with the [`super::trie::entry`] of every node.
     pub(super) fn index_all(&mut self, heap: &mut Heap, mut entries: Vec<u64>) {
         entries.sort_unstable();
@@ -506,9 +505,19 @@ impl NodeStore {
         self.len = entries.len() as u64;
     }
 
-    /// Creates a node at a vacant location from `locate` and adds it to its parent, which must have a number. Returns the node's totals,
-    /// which the caller must pass to [`NodeStore::count_above`].
-    pub(super) fn create(&mut self, heap: &mut Heap, location: &mut NodeLocation, init: &NodeInit<'_>) -> SubtreeTotals {
+    /// Adds a name to the child list of `parent`, for [`NodeStore::create`]. Returns false and changes nothing if it is taken.
+    pub(super) fn reserve_name(&mut self, heap: &mut Heap, parent: u32, name: &str) -> bool {
+        let before = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
+        let mut children = before;
+        let is_new = children.try_insert(heap, name.as_bytes(), 0);
+        if children != before {
+            self.change_extra(heap, parent, |extra| extra.children = children);
+        }
+        is_new
+    }
+
+    /// Creates a node whose name is reserved. The caller must index the node, and pass the totals to [`NodeStore::count_above`].
+    pub(super) fn create(&mut self, heap: &mut Heap, init: &NodeInit<'_>) -> (NodeLocation, SubtreeTotals) {
         let NodeInit { head, owner, path, data } = init;
         let (name, parent, mut number) = (path::name(path), head.parent, NONE);
         if *owner != 0 {
@@ -518,16 +527,12 @@ impl NodeStore {
         if *owner != 0 {
             self.change_extra(heap, number, |extra| (extra.owner, extra.node) = (*owner, handle));
         }
-        location.handle = handle;
-        self.index(heap, *location);
-        let mut children = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
-        children.insert(heap, name.as_bytes(), 0);
         let new = SubtreeTotals::of_node(path, data.map_or(0, <[u8]>::len));
         self.change_extra(heap, parent, |extra| {
-            (extra.children, extra.count, extra.pzxid) = (children, extra.count + 1, head.czxid);
+            (extra.count, extra.pzxid) = (extra.count + 1, head.czxid);
             (extra.creates, extra.below) = (extra.creates.wrapping_add(1), extra.below.plus(new));
         });
-        new
+        (self.location_of(handle, path), new)
     }
 
     /// Adds the totals of new children of `parent` to its ancestors.

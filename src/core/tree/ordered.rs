@@ -221,11 +221,16 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 
     /// Adds `key`, which must not be present.
     pub(super) fn insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
+        assert!(self.try_insert(heap, key, value), "cannot insert a key twice");
+    }
+
+    /// Adds `key`. Returns false and changes nothing if it is present.
+    pub(super) fn try_insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) -> bool {
         let new = BTreeInsert { key, value: VALUED.then_some(value), rightmost: true };
         if self.top.is_none() {
             self.top = make(heap, 0, &[], 0);
         }
-        let (top, right) = insert::<VALUED>(heap, self.top, new);
+        let Some((top, right)) = insert::<VALUED>(heap, self.top, new) else { return false };
         self.top = top;
         if let Some((border, right)) = right {
             let level = BTreeBlock::read::<VALUED>(heap.mem(), top).level + 1;
@@ -234,6 +239,7 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
             let len = BTreeBlock::read::<VALUED>(heap.mem(), upper).entries.len();
             self.top = place::<VALUED>(heap, upper, len, BTreeInsert { key: &border, value: Some(right.bits()), rightmost: true });
         }
+        true
     }
 
     /// Returns whether `is` accepts any block on the path to `key`.
@@ -427,24 +433,26 @@ fn set_value(heap: &mut Heap, block: HeapHandle, end: usize, value: u64) {
     bytes_mut(&mut heap.words_mut(block)[1..])[end - 8..end].copy_from_slice(&value.to_le_bytes());
 }
 
-fn insert<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, new: BTreeInsert<'_>) -> (HeapHandle, BTreeSplit) {
+/// Returns `None` if the key is present.
+fn insert<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, new: BTreeInsert<'_>) -> Option<(HeapHandle, BTreeSplit)> {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
     if block.level == 0 {
         let at = block.seek(new.key);
-        return add::<VALUED>(heap, handle, at, new);
+        let is_present = at < block.entries.len() && block.entry(at).key == new.key;
+        return (!is_present).then(|| add::<VALUED>(heap, handle, at, new));
     }
     let at = block.below(new.key);
     let (entry, rightmost) = (block.entry(at), new.rightmost && at == block.last);
     let (next, old) = (entry.next, entry.value);
-    let (child, right) = insert::<VALUED>(heap, HeapHandle::of(old), BTreeInsert { rightmost, ..new });
+    let (child, right) = insert::<VALUED>(heap, HeapHandle::of(old), BTreeInsert { rightmost, ..new })?;
     let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
     if child.bits() != old {
         set_value(heap, handle, next, child.bits());
     }
-    match right {
+    Some(match right {
         None => (handle, None),
         Some((border, right)) => add::<VALUED>(heap, handle, next, BTreeInsert { key: &border, value: Some(right.bits()), rightmost }),
-    }
+    })
 }
 
 /// Inserts an entry at offset `at`, splitting the block if it is full.

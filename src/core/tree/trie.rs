@@ -53,6 +53,12 @@ pub(super) fn entry(hash: u64, node: HeapHandle) -> u64 {
     hash >> HeapHandle::BITS << HeapHandle::BITS | node.bits()
 }
 
+/// Returns whether the entry may be that of the node with this hash.
+#[inline]
+pub(super) fn has_hash(entry: u64, hash: u64) -> bool {
+    (entry ^ hash) >> HeapHandle::BITS == 0
+}
+
 fn node(entry: u64) -> HeapHandle {
     HeapHandle::of(entry << TAG_BITS >> TAG_BITS)
 }
@@ -88,7 +94,7 @@ fn rank(bucket: &[u64], hash: u64) -> usize {
 #[inline]
 fn candidates(bucket: &[u64], hash: u64) -> impl Iterator<Item = HeapHandle> {
     let from = &entries(bucket)[rank(bucket, hash)..];
-    from.iter().take_while(move |entry| (**entry ^ hash) >> HeapHandle::BITS == 0).map(|entry| node(*entry))
+    from.iter().take_while(move |entry| has_hash(**entry, hash)).map(|entry| node(*entry))
 }
 
 /// Returns the bucket size in words for `len` entries, with some spare capacity.
@@ -275,6 +281,16 @@ impl Trie {
         words.copy_within(at..=len, at + 1);
         words[at] = entry(hash, node);
         words[0] += 1;
+    }
+
+    /// Inserts each [`entry`]. An entry holds all the hash bits that select its bucket.
+    pub(super) fn insert_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
+        for group in entries.chunks(TOGETHER) {
+            if group.len() > 1 {
+                self.prefetch(heap.mem(), group);
+            }
+            group.iter().for_each(|entry| self.insert(heap, *entry, node(*entry)));
+        }
     }
 
     /// Replaces a node, which must be present.

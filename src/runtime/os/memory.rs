@@ -30,6 +30,17 @@ pub fn release_regularly() -> io::Result<()> {
     thread::Builder::new().name("memory".into()).spawn(release).map(drop)
 }
 
+/// Allows transparent huge pages until [`stop_using_huge_pages`]. No client waits while a large tree is loaded, and it fills them.
+pub(crate) fn use_huge_pages() {
+    tree::set_huge_pages(sys::allow_huge_pages());
+}
+
+/// Memory that already has huge pages keeps them.
+pub(crate) fn stop_using_huge_pages() {
+    tree::set_huge_pages(false);
+    sys::use_small_pages();
+}
+
 /// Starts the thread that allocates pages ahead of growing trees, if it can run beside them.
 pub(crate) fn start_prefaulting() -> io::Result<()> {
     if thread::available_parallelism().is_ok_and(|cpus| cpus.get() > 1) {

@@ -51,8 +51,18 @@ impl Waker {
 /// Disables transparent huge pages for this process. Zeroing a huge page stalls the first thread that touches it for 100 µs or more, and
 /// one small buffer can keep a whole huge page resident.
 pub fn use_small_pages() {
-    // SAFETY: a plain system call without pointers. A failure only leaves huge pages enabled.
+    // SAFETY: a plain system call without pointers.
+    WERE_HUGE_PAGES_ALLOWED.get_or_init(|| unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, 0, 0, 0, 0) } == 0);
+    // SAFETY: as above. A failure only leaves huge pages enabled.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
+}
+
+static WERE_HUGE_PAGES_ALLOWED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+
+/// Reverses [`use_small_pages`], unless the process was started with huge pages disabled. Returns whether it did.
+pub(crate) fn allow_huge_pages() -> bool {
+    // SAFETY: a plain system call without pointers.
+    WERE_HUGE_PAGES_ALLOWED.get() == Some(&true) && unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0) } == 0
 }
 
 /// Returns the CPUs that this process may run on, in order, regardless of the calling thread's pinning. Empty on failure.

@@ -16,7 +16,12 @@ use falconer_wire::limits::SEGMENT_BYTES;
 use std::path::PathBuf;
 
 /// Recovers the data directory, or formats a new one. For `settled`, see [`recovery::open_as`].
-pub(super) fn recover(disk: &FileDisk, config: &Config, is_new: bool, settled: impl FnOnce()) -> Result<RecoveredLog, StartError> {
+pub(super) fn recover(
+    disk: &FileDisk,
+    config: &Config,
+    is_new: bool,
+    settled: impl FnOnce() -> Option<recovery::SnapshotVerdict>,
+) -> Result<RecoveredLog, StartError> {
     // Recovery reports why a superblock is unreadable.
     let superblock = Superblock::read(disk).ok().flatten().map(|(superblock, _)| superblock);
     if disk.is_quarantine_pending() {
@@ -105,7 +110,7 @@ fn format(disk: &FileDisk, config: &Config, is_new: bool) -> Result<RecoveredLog
         founds: is_new && !disk.has_quarantine(),
     };
     recovery::format(disk, &format)?;
-    Ok(recovery::sync_and_inspect(disk, || ())?.next_run(false))
+    Ok(recovery::sync_and_inspect(disk, || None)?.next_run(false))
 }
 
 fn check_server_id(config: &Config, superblock: Option<&Superblock>) -> Result<(), StartError> {

@@ -2,7 +2,7 @@
 
 use crate::log::disk::Disk;
 use crate::log::loss::describe_loss;
-use crate::log::recovery::{RecoveryError, inspect, open};
+use crate::log::recovery::{RecoveryError, inspect, open, sync_and_inspect};
 use crate::log::segment::file_name;
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{LogModel, LogTestServer, SEGMENT_BYTES, batch_of, start};
@@ -212,6 +212,19 @@ fn a_corrupt_snapshot_is_replaced_by_an_older_one_if_the_log_allows() {
         }
     }
     assert!(fell_back > 0 && fell_back + refused > 5, "{fell_back} {refused}");
+}
+
+#[test]
+fn a_snapshot_is_trusted_only_if_its_reader_confirms_it() {
+    let with_snapshot = |(disk, _): (SimDisk, LogModel)| Some((inspect(&disk).unwrap().snapshot?, disk));
+    let (pointer, disk) = (1..12).map(|seed| settled_log(seed, 80)).find_map(with_snapshot).expect("a history has a snapshot");
+    let inspect_with = |verdict| sync_and_inspect(&disk, || Some(Box::new(move || verdict)));
+    let intact = inspect_with(None);
+    assert_eq!((&inspect_with(Some(pointer)), &intact), (&intact, &inspect(&disk)));
+    disk.flip(&pointer.file_name(), pointer.bytes / 2, 1);
+    assert_eq!(inspect_with(Some(pointer)), intact, "a confirmed snapshot is not read again");
+    assert_eq!(inspect_with(None), inspect(&disk));
+    assert_ne!(inspect_with(None), intact);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
@@ -104,6 +104,10 @@ impl HeapRegion {
         // SAFETY: the range lies within the mapping: both grow in steps of the same size.
         let failed = unsafe { libc::mprotect(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::PROT_READ | libc::PROT_WRITE) };
         assert!(failed == 0, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
+        if WANTS_HUGE_PAGES.load(Ordering::Relaxed) {
+            // SAFETY: as above, and this advice changes no contents. After a failure the pages are small.
+            unsafe { libc::madvise(self.base.add(first * CHUNK_WORDS).cast(), words * 8, libc::MADV_HUGEPAGE) };
+        }
         // A dropped heap may have left these addresses poisoned.
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
@@ -127,6 +131,14 @@ impl HeapRegion {
             let _ = prefaulter.try_send(PrefaultTask { region: self.clone(), first });
         }
     }
+}
+
+static WANTS_HUGE_PAGES: AtomicBool = AtomicBool::new(false);
+
+/// Sets whether the trees of this process ask for transparent huge pages as they grow. This never affects results.
+#[doc(hidden)]
+pub fn set_huge_pages(is_wanted: bool) {
+    WANTS_HUGE_PAGES.store(is_wanted, Ordering::Relaxed);
 }
 
 static PREFAULTER: Mutex<Option<SyncSender<PrefaultTask>>> = Mutex::new(None);
