@@ -301,7 +301,12 @@ impl SoloServer {
         if let Some(learners) = self.learners.as_mut().filter(|_| shard + 1 == self.shards.len()) {
             self.published[shard].iter().for_each(|committed| learners.apply(committed));
         }
-        self.published[shard].drain(..).for_each(|committed| self.shards[shard].apply(&committed));
+        for committed in self.published[shard].drain(..) {
+            self.shards[shard].apply(&committed);
+            if let Some(batch) = Arc::into_inner(committed).and_then(CommittedBatch::into_batch).and_then(Arc::into_inner) {
+                self.pipeline.recycle(batch);
+            }
+        }
         had_commits
     }
 
