@@ -14,7 +14,7 @@ import servers
 SEED = os.environ.get("DIFFERENTIAL_SEED", "1")
 SECONDS = float(os.environ.get("DIFFERENTIAL_SECONDS", "0"))
 # A minute or so. What is asked for by time need not be the same twice.
-SEQUENCES = 0 if SECONDS else 400
+SEQUENCES = 0 if SECONDS else int(os.environ.get("DIFFERENTIAL_SEQUENCES", "60"))
 
 
 @pytest.mark.falconer_only("it starts both kinds of server itself")

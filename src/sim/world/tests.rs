@@ -71,11 +71,18 @@ const RAREST: &[&str] = &[
 
 #[test]
 fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
-    falconer_wire::marks::take_hits();
-    let mut total = SimClientStats::default();
-    (160..220).for_each(|seed| total.add(&run(SimPlan::of_seed(seed)).tally));
+    let run_seeds = |seeds: std::ops::Range<u64>| {
+        let tallies: Vec<SimClientStats> = seeds.map(|seed| run(SimPlan::of_seed(seed)).tally).collect();
+        // Each thread counts its own marks.
+        (tallies, falconer_wire::marks::take_hits())
+    };
+    let (mut total, mut hits) = (SimClientStats::default(), std::collections::BTreeMap::new());
+    for thread in [160..180, 180..200, 200..220].map(|seeds| std::thread::spawn(move || run_seeds(seeds))) {
+        let (tallies, own_hits) = thread.join().expect("every seed passes");
+        tallies.iter().for_each(|tally| total.add(tally));
+        hits.extend(own_hits);
+    }
     assert!(total.events > 100 && total.reads_checked > 1000 && total.writes_acknowledged > 1000, "{total:?}");
-    let hits = falconer_wire::marks::take_hits();
     let missed: Vec<&str> = RARE.iter().copied().filter(|name| !hits.contains_key(name)).collect();
     let unlisted: Vec<&&str> = hits.keys().filter(|name| !RARE.contains(name) && !RAREST.contains(name)).collect();
     assert!(missed.is_empty() && unlisted.is_empty(), "missed {missed:?}, not listed {unlisted:?}");
