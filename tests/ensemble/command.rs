@@ -1,7 +1,7 @@
 //! Black-box tests of `falconer ensemble`, based on its output and on what clients observe.
 
 use crate::load::{connect, persistent};
-use crate::process::{Process, SERVING, WAIT_TIMEOUT, binary, data_dir, despite_connection_loss, free_base_port, poll, send_signal};
+use crate::process::{Process, WAIT_TIMEOUT, binary, data_dir, despite_connection_loss, free_base_port, poll, send_signal};
 use std::net::TcpStream;
 use std::ops::Range;
 use std::path::Path;
@@ -13,9 +13,7 @@ fn start(dir: &Path, base_port: u16) -> (Process, String) {
     let mut command = Command::new(binary());
     command.args(["ensemble", "--servers", "3", "--base-port", &base_port.to_string(), "--data-dir"]).arg(dir);
     let process = Process::spawn(command.stdin(Stdio::null()).stderr(Stdio::piped()));
-    let is_ready = |line: &&str| line.starts_with(&format!("falconer: {SERVING}"));
-    let ready = poll(|| process.output().lines().find(is_ready).map(str::to_owned));
-    let ready = ready.unwrap_or_else(|| panic!("no ready line in:\n{}", process.output()));
+    let ready = process.wait_until_ready();
     (process, ready)
 }
 

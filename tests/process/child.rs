@@ -1,6 +1,6 @@
 //! A child process whose output is collected while it runs. Dropping it kills the process.
 
-use super::{WAIT_TIMEOUT, poll};
+use super::{SERVING, WAIT_TIMEOUT, poll};
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex};
@@ -42,9 +42,21 @@ impl Process {
     /// Waits for a line of output that contains `text`, and returns it.
     #[track_caller]
     pub fn wait_for(&self, text: &str) -> String {
+        self.wait_for_line(text, |line| line.contains(text))
+    }
+
+    /// Waits for the process's own ready line, and returns it. `falconer ensemble` also forwards its servers' lines, with a prefix.
+    #[track_caller]
+    pub fn wait_until_ready(&self) -> String {
+        let start = format!("falconer: {SERVING}");
+        self.wait_for_line(&start, |line| line.starts_with(&start))
+    }
+
+    #[track_caller]
+    fn wait_for_line(&self, text: &str, matches: impl Fn(&str) -> bool) -> String {
         let line = poll(|| {
             let has_ended = Arc::strong_count(&self.output) == 1;
-            let line = self.output().lines().find(|line| line.contains(text)).map(str::to_owned);
+            let line = self.output().lines().find(|line| matches(line)).map(str::to_owned);
             (has_ended || line.is_some()).then_some(line)
         });
         line.flatten().unwrap_or_else(|| panic!("no {text:?} in:\n{}", self.output()))

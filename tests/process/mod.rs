@@ -94,7 +94,7 @@ impl Server {
 
     pub fn spawn(command: Command, port: u16) -> Server {
         let server = Server::launch(command, port);
-        server.wait_for(&format!("falconer: {SERVING}"));
+        server.wait_until_ready();
         server
     }
 
