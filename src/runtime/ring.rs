@@ -190,6 +190,20 @@ impl IoRing {
         on!(self, host => host.send(socket, token, buffer));
     }
 
+    /// Makes later sends on this socket cheaper, if the backend can. The socket then stays open until [`IoRing::unregister_socket`].
+    pub(crate) fn register_socket(&mut self, socket: RawFd, token: SocketToken) {
+        if let IoRing::Uring(ring) = self {
+            ring.register_socket(socket, token);
+        }
+    }
+
+    /// Releases the socket if it is registered. It must have no send in flight.
+    pub(crate) fn unregister_socket(&mut self, token: SocketToken) {
+        if let IoRing::Uring(ring) = self {
+            ring.unregister_socket(token);
+        }
+    }
+
     /// Sends all pieces, in order; one [`IoEvent::LinkSent`] follows. At most [`PIECES_MAX`], and one send in flight per socket.
     pub fn link_send(&mut self, socket: RawFd, token: SocketToken, pieces: Vec<SendBuffer>) {
         assert!(pieces.len() <= PIECES_MAX, "too many buffers for one send");

@@ -21,6 +21,9 @@ const CLOSE_MS: u64 = 1000;
 const SLOW_RESPONSE_MS: u64 = 60_000;
 /// Responses that may use that time at once. This bounds the memory that clients hold by not reading.
 const SLOW_RESPONSES_MAX: usize = 4;
+/// A socket is registered with the ring after this many sends without input, which means that it streams events. Others are not: they gain
+/// nothing measurable, and when the process crashes, the kernel closes registered sockets about 30 ms later.
+const REGISTERING_SEND: u8 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SocketPhase {
@@ -41,6 +44,8 @@ struct ClientSocket {
     wanted: bool,
     /// A send is in flight.
     sending: bool,
+    /// Saturates.
+    sends_since_input: u8,
     /// The client has closed its sending side.
     ended: bool,
     /// A four-letter command awaits its response, which is sent even if the client has closed its sending side.
@@ -91,6 +96,7 @@ impl ClientSockets {
             armed: true,
             wanted: true,
             sending: false,
+            sends_since_input: 0,
             ended: false,
             awaits_four_letter_response: false,
         };
@@ -114,7 +120,7 @@ impl ClientSockets {
     /// Handles received bytes. Returns their connection, or `None` if they must be discarded.
     pub fn received(&mut self, of: SocketToken, more: bool) -> Option<ConnId> {
         let socket = self.of(of);
-        socket.armed = more;
+        (socket.armed, socket.sends_since_input) = (more, 0);
         let conn = socket.conn;
         let open = socket.phase == SocketPhase::Open;
         if !more {
@@ -163,6 +169,10 @@ impl ClientSockets {
         let socket = self.get(conn).expect("the caller checked `may_send`");
         assert!(!socket.sending, "one send at a time");
         socket.sending = true;
+        socket.sends_since_input = socket.sends_since_input.saturating_add(1);
+        if socket.sends_since_input == REGISTERING_SEND {
+            ring.register_socket(socket.fd.as_raw_fd(), token(conn));
+        }
         ring.send(socket.fd.as_raw_fd(), token(conn), bytes);
     }
 
@@ -266,6 +276,7 @@ impl ClientSockets {
             }
             self.release_if_idle(conn);
         }
+        self.gone.iter().for_each(|closed| ring.unregister_socket(token(closed.conn)));
     }
 
     /// Aborts connections that have missed their close deadline.

@@ -17,6 +17,7 @@ on_each_host! {
     a_client_that_does_not_read_is_cut_off_in_time
     a_four_letter_response_has_longer_to_be_read
     a_paused_connection_receives_nothing_until_it_is_resumed
+    a_registered_socket_is_released_and_its_slot_reused
 }
 
 struct SocketsFixture {
@@ -165,4 +166,30 @@ fn a_paused_connection_receives_nothing_until_it_is_resumed(host: IoBackend) {
     rig.sockets.resume(CONN);
     client.write_all(b", again").unwrap();
     rig.until(|rig| rig.received == b"waiting, again");
+}
+
+fn a_registered_socket_is_released_and_its_slot_reused(host: IoBackend) {
+    let (mut rig, first) = rig(host);
+    let exchange_and_close = |rig: &mut SocketsFixture, conn: ConnId, mut client: TcpStream| {
+        for number in 0..2 * REGISTERING_SEND {
+            rig.sockets.send(&mut rig.ring, conn, vec![number]);
+            rig.until(|rig| rig.sockets.slots[conn.slot()].as_ref().is_some_and(|socket| !socket.sending));
+            let mut byte = [0];
+            client.read_exact(&mut byte).unwrap();
+            assert_eq!(byte, [number]);
+        }
+        drop(client);
+        rig.until(|rig| rig.gone.iter().any(|gone| gone.conn == conn));
+        let ring = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", rig.ring.fd())).unwrap();
+        assert!(!ring.contains("socket:"), "the ring still holds the socket:\n{ring}");
+    };
+    exchange_and_close(&mut rig, CONN, first);
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let second = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    second.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    let (server, peer) = listener.accept().unwrap();
+    let successor = ConnId(CONN.0 + (1 << 32));
+    rig.sockets.insert(&mut rig.ring, successor, server.into(), peer.ip());
+    exchange_and_close(&mut rig, successor, second);
 }

@@ -4,14 +4,16 @@
 //! `user_data` holds its kind and its token or slot.
 
 mod provided;
+mod registered;
 mod vectored;
 
 use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget};
 use crate::os::sys::Waker;
 use falconer_core::log::LogWriteBuffer;
-use io_uring::types::{CancelBuilder, Fd, Napi, SubmitArgs, Timespec};
+use io_uring::types::{CancelBuilder, Fd, Fixed, Napi, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 use provided::ProvidedBuffers;
+use registered::RegisteredSockets;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -53,6 +55,7 @@ struct UringWrite {
 pub struct Uring {
     uring: IoUring,
     provided: ProvidedBuffers,
+    registered: RegisteredSockets,
     /// By socket slot: at most one send in flight for each.
     sends: Vec<Option<UringSend>>,
     sends_in_flight: usize,
@@ -74,6 +77,7 @@ impl Uring {
         let mut ring = Uring {
             uring,
             provided,
+            registered: RegisteredSockets::default(),
             sends: Vec::new(),
             sends_in_flight: 0,
             writes: [const { None }; WRITES_MAX],
@@ -148,11 +152,19 @@ impl Uring {
         let sending = self.sends[slot].as_ref().expect("a send in flight");
         let rest = &sending.buffer[sending.sent..];
         // The buffer is kept in `sends` until the completion; a Vec's bytes don't move with it.
-        let entry = opcode::Send::new(Fd(sending.socket), rest.as_ptr(), rest.len() as u32)
-            .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-            .build()
-            .user_data(sending.token.data(SEND));
-        self.push(&entry);
+        let send = match self.registered.contains(sending.token) {
+            true => opcode::Send::new(Fixed(sending.token.slot), rest.as_ptr(), rest.len() as u32),
+            false => opcode::Send::new(Fd(sending.socket), rest.as_ptr(), rest.len() as u32),
+        };
+        self.push(&send.flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL).build().user_data(sending.token.data(SEND)));
+    }
+
+    pub(super) fn register_socket(&mut self, socket: RawFd, token: SocketToken) {
+        self.registered.insert(&self.uring, socket, token);
+    }
+
+    pub(super) fn unregister_socket(&mut self, token: SocketToken) {
+        self.registered.remove(&self.uring, token);
     }
 
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
