@@ -30,17 +30,23 @@ struct SocketsFixture {
 const CONN: ConnId = ConnId(7 << 32 | 2);
 
 fn rig(host: IoBackend) -> (SocketsFixture, TcpStream) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    let (server, peer) = listener.accept().unwrap();
     let ring = IoRing::new(host, Arc::new(Waker::new().unwrap()), 4, 4096).unwrap();
     let mut rig = SocketsFixture { ring, sockets: ClientSockets::default(), received: Vec::new(), gone: Vec::new() };
-    rig.sockets.insert(&mut rig.ring, CONN, server.into(), peer.ip());
+    let client = rig.connect(CONN);
     (rig, client)
 }
 
 impl SocketsFixture {
+    /// Adds a connection and returns its client's end.
+    fn connect(&mut self, conn: ConnId) -> TcpStream {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        let (server, peer) = listener.accept().unwrap();
+        self.sockets.insert(&mut self.ring, conn, server.into(), peer.ip());
+        client
+    }
+
     /// Runs one loop iteration.
     fn run_iteration(&mut self) {
         let mut events = Vec::new();
@@ -185,11 +191,7 @@ fn a_registered_socket_is_released_and_its_slot_reused(host: IoBackend) {
     };
     exchange_and_close(&mut rig, CONN, first);
 
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let second = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    second.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    let (server, peer) = listener.accept().unwrap();
     let successor = ConnId(CONN.0 + (1 << 32));
-    rig.sockets.insert(&mut rig.ring, successor, server.into(), peer.ip());
+    let second = rig.connect(successor);
     exchange_and_close(&mut rig, successor, second);
 }
