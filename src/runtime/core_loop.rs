@@ -35,8 +35,6 @@ pub struct CoreLoop {
     shard: ShardDriver,
     pipeline: Option<PipelineDriver>,
     events: Vec<IoEvent>,
-    /// Number of completions in the last iteration.
-    handled: usize,
     poll_for: Duration,
     wake_window: WakeWindow,
     exiting: bool,
@@ -60,7 +58,6 @@ impl CoreLoop {
             shard,
             pipeline,
             events: Vec::with_capacity(EVENTS_MAX),
-            handled: 0,
             poll_for: Duration::from_micros(tuning.poll_us.into()),
             wake_window: WakeWindow::from_micros(tuning.wake_window_us),
             exiting: false,
@@ -85,7 +82,10 @@ impl CoreLoop {
     fn run_iteration(&mut self) -> ClockReading {
         let CoreLoop { ring, shard, pipeline, events, .. } = self;
         ring.reap(events).expect("cannot reap I/O completions");
-        self.handled = events.len();
+        if self.wake_window.is_enabled() {
+            let sent = events.iter().filter(|event| matches!(event, IoEvent::Sent { .. })).count();
+            self.wake_window.record(sent, events.iter().filter(|event| matches!(event, IoEvent::Received { .. })).count());
+        }
         let now = self.server.now();
         self.server.cores[self.core].turned(now);
         if let Some(pipeline) = pipeline {
@@ -176,7 +176,7 @@ impl CoreLoop {
         if self.has_pending() {
             self.submit();
         } else {
-            let (completions, wait) = self.wake_window.plan(self.handled, idle - polled);
+            let (completions, wait) = self.wake_window.plan(idle - polled);
             self.ring.wait_for(completions, wait).expect("cannot submit to the I/O ring");
         }
         self.server.cores[self.core].sleep.awake();

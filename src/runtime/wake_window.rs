@@ -1,25 +1,44 @@
-//! Wake-up batching: a busy event loop sleeps until several completions have arrived, instead of waking for each one.
+//! Wake-up batching: after responding to many clients, an event loop sleeps until most of them have sent their next request.
+//!
+//! It waits only while such requests are outstanding. At other times, such as during a log write, any completion wakes it at once.
 
 use std::time::Duration;
 
-/// An iteration with fewer completions indicates light load, such as a single client, and is followed by an ordinary sleep.
+/// Fewer requests than this indicate light load, such as a single client, and are not waited for.
 const COMPLETIONS_MIN: usize = 4;
 /// Waiting for more than this saves little, because the wake-up is already a small part of the iteration.
 const COMPLETIONS_MAX: usize = 64;
 
-/// How long an event loop may leave completions unhandled.
-#[derive(Clone, Copy)]
-pub(crate) struct WakeWindow(Duration);
+/// Decides how many completions an event loop sleeps for.
+pub(crate) struct WakeWindow {
+    /// Zero disables batching.
+    limit: Duration,
+    /// Sends to clients that no request has followed yet.
+    expected: usize,
+    /// The last sleep waited for several completions.
+    has_waited: bool,
+}
 
 impl WakeWindow {
-    /// 0 disables batching.
     pub fn from_micros(us: u32) -> WakeWindow {
-        WakeWindow(Duration::from_micros(us.into()))
+        WakeWindow { limit: Duration::from_micros(us.into()), expected: 0, has_waited: false }
     }
 
-    /// Returns how many completions to wait for and for how long, given the completions of the last iteration and the next deadline.
-    pub fn plan(self, handled: usize, idle: Duration) -> (usize, Duration) {
-        if self.0.is_zero() || handled < COMPLETIONS_MIN { (1, idle) } else { (handled.min(COMPLETIONS_MAX), idle.min(self.0)) }
+    pub fn is_enabled(&self) -> bool {
+        !self.limit.is_zero()
+    }
+
+    /// Records the sends and receives that completed on client sockets in one iteration.
+    pub fn record(&mut self, sent: usize, received: usize) {
+        let was_in_vain = std::mem::take(&mut self.has_waited) && sent + received < COMPLETIONS_MIN;
+        self.expected = if was_in_vain { 0 } else { (self.expected + sent).saturating_sub(received).min(COMPLETIONS_MAX) };
+    }
+
+    /// Returns how many completions to wait for and for how long. `idle`: the time until the next deadline.
+    pub fn plan(&mut self, idle: Duration) -> (usize, Duration) {
+        self.has_waited = self.expected >= COMPLETIONS_MIN;
+        // The last few clients would hold up all others.
+        if self.has_waited { (self.expected - self.expected / 4, idle.min(self.limit)) } else { (1, idle) }
     }
 }
 
@@ -27,12 +46,33 @@ impl WakeWindow {
 mod tests {
     use super::*;
 
+    const IDLE: Duration = Duration::from_millis(5);
+    const LIMIT: Duration = Duration::from_micros(200);
+
     #[test]
-    fn only_a_busy_loop_waits_for_several_completions_and_never_past_a_deadline() {
-        let (window, us) = (WakeWindow::from_micros(200), Duration::from_micros);
-        assert_eq!(window.plan(3, us(5000)), (1, us(5000)));
-        assert_eq!(window.plan(30, us(5000)), (30, us(200)));
-        assert_eq!(window.plan(500, us(50)), (COMPLETIONS_MAX, us(50)));
-        assert_eq!(WakeWindow::from_micros(0).plan(30, us(5000)), (1, us(5000)));
+    fn the_loop_waits_until_the_clients_are_back_and_then_wakes_for_the_log() {
+        let mut window = WakeWindow::from_micros(200);
+        window.record(32, 0);
+        assert_eq!(window.plan(IDLE), (24, LIMIT));
+        window.record(0, 30);
+        assert_eq!(window.plan(IDLE), (1, IDLE));
+    }
+
+    #[test]
+    fn a_single_client_is_not_delayed() {
+        let mut window = WakeWindow::from_micros(200);
+        for (sent, received) in [(0, 1), (1, 0)].repeat(10) {
+            window.record(sent, received);
+            assert_eq!(window.plan(IDLE), (1, IDLE));
+        }
+    }
+
+    #[test]
+    fn clients_that_only_receive_are_waited_for_once_and_never_past_a_deadline() {
+        let mut window = WakeWindow::from_micros(200);
+        window.record(1000, 0);
+        assert_eq!(window.plan(LIMIT / 4), (48, LIMIT / 4));
+        window.record(0, 1);
+        assert_eq!(window.plan(IDLE), (1, IDLE));
     }
 }

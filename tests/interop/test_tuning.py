@@ -12,7 +12,7 @@ pytestmark = pytest.mark.falconer_only("ZooKeeper has no such settings")
 
 APPLY = {"tuning.apply": "dedicated"}
 STAGES = APPLY | {"threads.pipeline": "dedicated"}
-BATCHING = {"tuning.commit_window_us": 1000, "tuning.wake_window_us": 300}
+BATCHING = {"tuning.commit_window_us": 500, "tuning.wake_window_us": 500}
 POLLING = {"tuning.poll_us": 200, "tuning.napi_busy_poll_us": 50}
 BASE = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "znode.container.checkIntervalMs": 200}
 # One such value makes a batch large enough for the apply stage.

@@ -138,7 +138,7 @@ pub static SETTINGS: &[Setting] = &[
     tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),
     tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
     tuning_us!(commit_window_us "Longest time for which the leader delays a log write to group more writes into it, in microseconds. It waits only for as many writes as were recently in flight, so a single client is not delayed. 0: no delay."),
-    tuning_us!(wake_window_us "Longest time for which a busy thread stays asleep to handle more requests per wake-up, in microseconds. Delays reads too. Needs io_uring. 0: wake for every request."),
+    tuning_us!(wake_window_us "Longest time for which a thread that has responded to several clients stays asleep to handle their next requests together, in microseconds. Delays reads too. Needs io_uring. 0: wake for every request."),
     text_setting(
         "client.address",
         "clientPortAddress",
