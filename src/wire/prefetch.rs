@@ -16,6 +16,33 @@ pub fn line(address: *const u8) {
     let _ = address;
 }
 
+/// Starts taking the cache line at `address` from other cores. Without this, a store to a line that another core has read delays all
+/// later stores.
+#[inline(always)]
+pub fn line_for_write(address: *const u8) {
+    // The intrinsic emits `prefetchw` only with a target feature that is not stable.
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch is a hint and never faults. Processors without this instruction execute it as a no-op.
+    unsafe {
+        std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
+
+/// Calls [`line_for_write`] for `lines` consecutive cache lines.
+#[inline(always)]
+pub fn lines_for_write(start: *const u8, lines: usize) {
+    (0..lines).for_each(|number| line_for_write(start.wrapping_add(number * LINE_BYTES)));
+}
+
+/// Prepares the part of `vec` that is written a few pushes from now.
+#[inline(always)]
+pub fn tail<T>(vec: &[T]) {
+    const PUSHES_AHEAD: usize = 4;
+    lines_for_write(vec.as_ptr_range().end.wrapping_add(PUSHES_AHEAD).cast(), size_of::<T>().div_ceil(LINE_BYTES));
+}
+
 /// Starts loading all of `value`.
 #[inline(always)]
 pub fn value<T: ?Sized>(value: &T) {

@@ -333,7 +333,7 @@ impl Pipeline {
     /// Compacts the tree. Under load each batch does part of that work; when idle, the next tick is brought forward.
     fn compact(&mut self, now: ClockReading) {
         let is_idle = std::mem::replace(&mut self.compacted_at, self.tree.position().zxid) == self.compacted_at;
-        if let Some(committed) = self.tree.compact() {
+        if let Some(committed) = self.tree.compact(is_idle) {
             self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed)));
             if is_idle {
                 self.next_tick_ms = self.next_tick_ms.min(now.ms + IDLE_COMPACTION_MS);

@@ -14,7 +14,7 @@ const PARTS_PER_TICK: usize = 64;
 
 /// Applies a batch, after a share of the compaction work.
 pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
-    state.tidy(PARTS_PER_BATCH);
+    state.compact(PARTS_PER_BATCH, false);
     CommittedBatch::apply(state, batch, boot, server, records)
 }
 
@@ -119,9 +119,9 @@ impl AppliedTree {
         committed
     }
 
-    /// Continues compaction while nothing is being committed. Returns `None` if there is nothing to do.
-    pub(super) fn compact(&mut self) -> Option<CommittedBatch> {
-        if !self.state_mut().tidy(PARTS_PER_TICK) && !self.state().has_garbage() {
+    /// Continues compaction between batches. Returns `None` if there is nothing to do.
+    pub(super) fn compact(&mut self, is_idle: bool) -> Option<CommittedBatch> {
+        if !self.state_mut().compact(PARTS_PER_TICK, is_idle) && !self.state().has_garbage() {
             return None;
         }
         Some(CommittedBatch::nothing(self.republish()))

@@ -24,7 +24,12 @@ impl TreeState {
     /// Compacts up to `parts` parts of about 30 nodes at most. Returns false if there was nothing to do. The memory is released once a new
     /// version is published and the older ones are no longer read.
     pub fn tidy(&mut self, parts: usize) -> bool {
-        if self.compaction.is_none() && self.heap.close_sparse_chunks() {
+        self.compact(parts, true)
+    }
+
+    /// Like [`TreeState::tidy`], but tolerates more waste unless the server `is_idle`.
+    pub(crate) fn compact(&mut self, parts: usize, is_idle: bool) -> bool {
+        if self.compaction.is_none() && self.heap.close_sparse_chunks(is_idle) {
             self.compaction = Some(CompactionCursor::Nodes(0));
         }
         let continues = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
@@ -91,6 +96,21 @@ mod tests {
         assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
         (0..4).for_each(|_| heap.release_spare(0));
         assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
+    }
+
+    #[test]
+    fn moderate_waste_is_compacted_only_when_the_server_is_idle() {
+        let sparse_heap = |objects: usize| {
+            let mut heap = super::super::heap::Heap::new();
+            let all: Vec<_> = (0..objects).map(|_| heap.alloc(127)).collect();
+            all.into_iter().step_by(2).for_each(|object| heap.retire(object));
+            heap
+        };
+        let mut wastes_5_mib = sparse_heap(10 << 10);
+        assert!(!wastes_5_mib.close_sparse_chunks(false) && !wastes_5_mib.close_sparse_chunks(false));
+        assert!(wastes_5_mib.close_sparse_chunks(true));
+        assert!(!wastes_5_mib.close_sparse_chunks(true), "one pass is enough");
+        assert!(sparse_heap(40 << 10).close_sparse_chunks(false));
     }
 
     /// Creates many nodes of different sizes, some of them ephemeral, then deletes all but a few.

@@ -52,6 +52,9 @@ const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 const COMPACT_AFTER_FREED_WORDS: usize = 64 * CHUNK_WORDS;
 /// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part in this many of resident memory.
 const COMPACT_WASTE_DIVISOR: usize = 32;
+/// Under load, writes reuse most free slots soon, and compaction delays them. It then requires this larger share, plus a fixed amount.
+const BUSY_WASTE_DIVISOR: usize = 8;
+const BUSY_WASTE_BYTES: usize = 8 << 20;
 /// Words per cache line.
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
@@ -126,6 +129,12 @@ impl<'a> HeapRef<'a> {
             (lines..=words / LINE_WORDS).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
             self.prefetch_word(handle, words);
         }
+    }
+
+    /// Like [`HeapRef::prefetch`], for lines that are about to be written.
+    #[inline]
+    fn prefetch_for_write(self, handle: HeapHandle, lines: usize) {
+        prefetch::lines_for_write(self.base.wrapping_add(handle.0 as usize).cast(), lines);
     }
 
     /// Prefetches one word of the object. The header is word 0.
@@ -204,6 +213,8 @@ pub(super) struct Heap {
     garbage_words: usize,
     /// Words freed since the last compaction check.
     freed_words: usize,
+    /// The last check found waste that is worth compacting only when the server is idle.
+    awaits_idle: bool,
 }
 
 /// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
@@ -233,6 +244,7 @@ impl Heap {
             used_words: 0,
             garbage_words: 0,
             freed_words: 0,
+            awaits_idle: false,
         }
     }
 
@@ -355,7 +367,7 @@ impl Heap {
                     chunk.used += 1;
                     if chunk.free != NO_SLOT {
                         let next = HeapHandle((start + chunk.free as usize) as u64);
-                        self.mem().prefetch(next, (stride / LINE_WORDS + 1).min(5));
+                        self.mem().prefetch_for_write(next, (stride / LINE_WORDS + 2).min(6));
                     }
                     return handle;
                 }
@@ -363,7 +375,7 @@ impl Heap {
                     let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
-                    self.mem().prefetch(HeapHandle(handle.0 + 2 * stride as u64), (stride / LINE_WORDS + 1).min(5));
+                    self.mem().prefetch_for_write(HeapHandle(handle.0 + 2 * stride as u64), (stride / LINE_WORDS + 1).min(5));
                     return handle;
                 }
                 chunk.listed = false;
@@ -501,7 +513,7 @@ impl Heap {
         self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
         while let Some(handle) = self.unreachable.pop() {
             if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
-                self.mem().prefetch(self.unreachable[ahead], 1);
+                self.mem().prefetch_for_write(self.unreachable[ahead], 1);
             }
             self.garbage_words -= self.mem().words(handle).len();
             self.free(handle);
@@ -514,9 +526,9 @@ impl Heap {
 /// Compaction: empties sparse chunks so that their memory can be returned to the operating system.
 impl Heap {
     /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move their objects ([`Heap::is_closed`]). Call
-    /// immediately after publishing a version.
-    pub(super) fn close_sparse_chunks(&mut self) -> bool {
-        if self.freed_words < COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) {
+    /// immediately after publishing a version. More waste is tolerated unless the server `is_idle`.
+    pub(super) fn close_sparse_chunks(&mut self, is_idle: bool) -> bool {
+        if self.freed_words < COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) && !(is_idle && self.awaits_idle) {
             return false;
         }
         self.freed_words = 0;
@@ -528,7 +540,10 @@ impl Heap {
             chunk.used > 0 && free_words(*at) > CHUNK_WORDS / 3 && !takes && !chunk.large
         };
         let sparse: Vec<usize> = (1..self.chunks.len()).filter(is_sparse).collect();
-        if sparse.iter().map(|at| free_words(*at) * 8).sum::<usize>() < self.resident_bytes() / COMPACT_WASTE_DIVISOR {
+        let waste_bytes: usize = sparse.iter().map(|at| free_words(*at) * 8).sum();
+        let is_wasteful = waste_bytes >= self.resident_bytes() / COMPACT_WASTE_DIVISOR;
+        self.awaits_idle = is_wasteful && !is_idle && waste_bytes < self.resident_bytes() / BUSY_WASTE_DIVISOR + BUSY_WASTE_BYTES;
+        if !is_wasteful || self.awaits_idle {
             return false;
         }
         sparse.into_iter().for_each(|at| self.chunks[at].closed = true);
