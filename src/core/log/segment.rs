@@ -15,6 +15,7 @@ use falconer_wire::batch::{Batch, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::{BLOCK_BYTES, FRAME_BYTES_BASIC_MAX, SEGMENT_BYTES, TXN_GROWTH_BYTES_MAX};
 use falconer_wire::zxid::Zxid;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 /// Offset of the first frame in a segment.
 pub const FIRST_FRAME: u64 = BLOCK_BYTES as u64;
@@ -271,11 +272,11 @@ fn fill<D: Disk>(disk: &D, name: &str, bytes: u64, slice: Range<u64>) -> Result<
     } else {
         disk.open(name)?.ok_or(Errno::EIO)?
     };
-    let zeros = AlignedBuf::with_capacity(ZERO_FILL_BYTES.min((slice.end - slice.start) as usize));
+    static ZEROS: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::with_capacity(ZERO_FILL_BYTES));
     let mut offset = slice.start;
     while offset < slice.end {
-        let len = (slice.end - offset).min(zeros.len() as u64);
-        disk.write_at(&file, offset, &zeros[..len as usize])?;
+        let len = (slice.end - offset).min(ZEROS.len() as u64);
+        disk.write_at(&file, offset, &ZEROS[..len as usize])?;
         offset += len;
     }
     disk.sync(&file)?;

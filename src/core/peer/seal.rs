@@ -11,11 +11,16 @@ pub const MAC_BYTES: usize = 32;
 /// The head of a keepalive frame: a message of length 0.
 pub const PING: &[u8] = &[0; 4];
 
+/// BLAKE3 hashes 16 chunks of 1 KiB in parallel, but only if it gets them in one piece that starts at a multiple of this size.
+const GROUP_BYTES: usize = 16 << 10;
+
 /// Computes or verifies the MACs of one direction. Each frame must be passed exactly once, in order.
 pub struct FrameMac {
     /// `None` inside TLS.
     key: Option<[u8; 32]>,
     counter: u64,
+    /// Collects the first [`GROUP_BYTES`] of a frame.
+    first_group: Vec<u8>,
 }
 
 /// The MAC state of both directions at one end of a connection.
@@ -26,21 +31,35 @@ pub struct SessionKeys {
 
 impl FrameMac {
     pub(super) fn new(key: [u8; 32]) -> FrameMac {
-        FrameMac { key: Some(key), counter: 0 }
+        FrameMac { key: Some(key), counter: 0, first_group: Vec::new() }
     }
 
     pub(super) fn within_tls() -> FrameMac {
-        FrameMac { key: None, counter: 0 }
+        FrameMac { key: None, counter: 0, first_group: Vec::new() }
     }
 
     fn next(&mut self, parts: &[&[u8]]) -> blake3::Hash {
         let Some(key) = &self.key else { return blake3::Hash::from_bytes([0; MAC_BYTES]) };
-        let mut hasher = blake3::Hasher::new_keyed(key);
-        hasher.update(&self.counter.to_le_bytes());
-        for part in parts {
-            hasher.update(part);
-        }
+        let group = &mut self.first_group;
+        group.clear();
+        group.extend_from_slice(&self.counter.to_le_bytes());
         self.counter += 1;
+        let mut gathered_bytes = 0;
+        for part in parts {
+            let taken = part.len().min(GROUP_BYTES - group.len());
+            group.extend_from_slice(&part[..taken]);
+            gathered_bytes += taken;
+        }
+        if group.len() < GROUP_BYTES {
+            return blake3::keyed_hash(key, group);
+        }
+        let mut hasher = blake3::Hasher::new_keyed(key);
+        hasher.update(group);
+        for part in parts {
+            let skipped = part.len().min(gathered_bytes);
+            hasher.update(&part[skipped..]);
+            gathered_bytes -= skipped;
+        }
         hasher.finalize()
     }
 
@@ -60,4 +79,20 @@ pub fn frame_around(seal: &mut FrameMac, head: &[u8], batch: &[u8]) -> ([u8; 4],
     let before = (batch.len() as u32).to_le_bytes();
     let mac = seal.seal(&[&before, head, batch]);
     (before, mac)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mac_covers_the_counter_and_all_parts_however_they_are_split() {
+        let (key, bytes) = ([7; 32], (0..3 * GROUP_BYTES).map(|at| (at % 251) as u8).collect::<Vec<u8>>());
+        let mut mac = FrameMac::new(key);
+        let splits = [(0, 0), (4, 50), (4, GROUP_BYTES - 8), (GROUP_BYTES - 8, GROUP_BYTES), (GROUP_BYTES, bytes.len()), (9, bytes.len())];
+        for (counter, (middle, end)) in (0u64..).zip(splits) {
+            let expected = blake3::keyed_hash(&key, &[&counter.to_le_bytes(), &bytes[..end]].concat());
+            assert_eq!(mac.seal(&[&bytes[..middle], &[], &bytes[middle..end]]), *expected.as_bytes());
+        }
+    }
 }
