@@ -4,11 +4,10 @@
 //! or validated by [`check`] on entry.
 
 use crate::txn::{ArchivedTxn, Txn};
-use rkyv::api::low::LowSerializer;
-use rkyv::rancor::Failure;
-use rkyv::ser::allocator::{Arena, ArenaHandle};
+use rkyv::rancor::{Failure, Strategy};
+use rkyv::ser::allocator::Arena;
 use rkyv::ser::{Positional, Serializer, writer::Buffer};
-use rkyv::{Serialize, api::serialize_using};
+use rkyv::{Archive, Place, Serialize};
 
 /// Scratch memory for serialization, reused between calls.
 pub struct ArchiveScratch(Arena);
@@ -21,17 +20,21 @@ impl Default for ArchiveScratch {
 
 /// Serializes `txn` at the start of `room`, which must be 8-byte aligned. Returns the length in bytes, or `None` if it does not fit.
 pub fn write(txn: &Txn<'_>, room: &mut [u8], scratch: &mut ArchiveScratch) -> Option<usize> {
-    debug_assert!(room.as_ptr().addr().is_multiple_of(8));
-    let mut serializer = Serializer::new(Buffer::from(room), scratch.0.acquire(), ());
-    serialize(txn, &mut serializer)?;
-    Some(serializer.into_writer().pos())
-}
-
-fn serialize<'b, 'a>(txn: &Txn<'_>, serializer: &mut Serializer<Buffer<'b>, ArenaHandle<'a>, ()>) -> Option<()>
-where
-    for<'t> Txn<'t>: Serialize<LowSerializer<Buffer<'b>, ArenaHandle<'a>, Failure>>,
-{
-    serialize_using::<_, Failure>(txn, serializer).ok().map(|_| ())
+    let mut serializer = Serializer::new(Buffer::from(&mut *room), scratch.0.acquire(), ());
+    let resolver = txn.serialize(Strategy::<_, Failure>::wrap(&mut serializer)).ok()?;
+    // rkyv would build the fixed part on the stack and copy it. That copy waits for all earlier stores.
+    let padding = serializer.into_writer().pos();
+    let start = padding.next_multiple_of(align_of::<ArchivedTxn<'_>>());
+    let end = start + size_of::<ArchivedTxn<'_>>();
+    // The padding is shorter than a word, and the fixed part covers the rest of that word.
+    room.get_mut(..end)?[padding..padding + 8].fill(0);
+    let fixed = &mut room[start..end];
+    fixed.fill(0);
+    let place = fixed.as_mut_ptr().cast::<ArchivedTxn<'_>>();
+    assert!(place.is_aligned());
+    // SAFETY: `place` is aligned, and points to enough initialized bytes that are borrowed mutably.
+    txn.resolve(resolver, unsafe { Place::new_unchecked(start, place) });
+    Some(end)
 }
 
 /// Returns whether `bytes` are a valid archive: all pointers are in bounds, all strings are UTF-8 and all tags are known.
@@ -42,6 +45,7 @@ pub fn check(bytes: &[u8]) -> bool {
 /// Reads a transaction in place.
 ///
 /// `bytes` must have been produced by [`write`] in this process or accepted by [`check`]. `Batch` guarantees this.
+#[inline]
 pub(crate) fn access(bytes: &[u8]) -> &ArchivedTxn<'_> {
     assert!(bytes.len() >= size_of::<ArchivedTxn<'_>>());
     // SAFETY: `Batch` passes only 8-byte aligned ranges that `write` filled or `check` accepted.
@@ -95,6 +99,8 @@ mod tests {
         ];
         let sum = |op| {
             let mut buf = AlignedBuf::with_capacity(4096);
+            // Batch buffers are reused, and their old contents must not show in the padding.
+            buf.fill(0xa5);
             let txn = Txn { zxid: Zxid::new(1, 4), time_ms: 1, session: 2, origin: Origin::default(), op };
             let len = write(&txn, &mut buf, &mut ArchiveScratch::default()).unwrap();
             xxhash_rust::xxh3::xxh3_64(&buf[..len]) as u32

@@ -14,6 +14,7 @@
 use crate::aligned::AlignedBuf;
 use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
+use crate::prefetch::{self, LINE_BYTES};
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -218,6 +219,8 @@ impl BatchBuilder {
         self.last_zxid = zxid;
         self.offsets.push((self.end as u32, (self.end + len) as u32));
         self.end = (self.end + len).next_multiple_of(8);
+        // The shards have read this buffer before. Longer writes are left to the hardware prefetcher.
+        prefetch::lines_for_write(self.buf.as_ptr().wrapping_add(self.end + 8 * LINE_BYTES), 5);
     }
 
     /// Closes the batch. `buffer` becomes the builder's next buffer.
@@ -292,6 +295,7 @@ impl Batch {
         Ok(())
     }
 
+    #[inline]
     fn range(&self, i: u32) -> (usize, usize) {
         let at = self.header.table as usize + i as usize * 8;
         (u32::from_le_bytes(get(&self.buf, at)) as usize, u32::from_le_bytes(get(&self.buf, at + 4)) as usize)
@@ -319,6 +323,16 @@ impl Batch {
             let (start, end) = self.range(i as u32);
             archived::access(&self.buf[start..end])
         })
+    }
+
+    /// Starts loading the fixed part of a transaction, if the batch has that many.
+    #[doc(hidden)]
+    #[inline]
+    pub fn prefetch_txn(&self, index: usize) {
+        if index < self.header.count as usize {
+            let end = self.buf.as_ptr().wrapping_add(self.range(index as u32).1);
+            [1, 1 + LINE_BYTES, size_of::<ArchivedTxn<'_>>()].into_iter().for_each(|back| prefetch::line(end.wrapping_sub(back)));
+        }
     }
 
     /// Returns whether the batch replaces the whole tree.

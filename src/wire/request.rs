@@ -269,6 +269,7 @@ impl<'a> Request<'a> {
     }
 
     /// Decodes the requests that are also allowed in a multi or multiRead, and all extensions.
+    #[inline(always)]
     fn decode_op(op: i32, r: &mut JuteReader<'a>) -> Result<Option<Request<'a>>, Malformed> {
         Ok(Some(match op {
             opcode::CREATE => Request::Create(CreateRequest::read(r)?),

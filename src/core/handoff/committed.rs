@@ -9,6 +9,7 @@
 use crate::feed::{ChangeBatch, ChangeRecorder};
 use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView};
 use falconer_wire::batch::Batch;
+use falconer_wire::prefetch;
 use falconer_wire::record::Acl;
 use falconer_wire::text;
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
@@ -91,6 +92,7 @@ enum ChangePath {
 }
 
 impl CommittedChange {
+    #[inline]
     fn of(state: &TreeState, batch: &Batch, changed: NodeChange<'_>) -> CommittedChange {
         let path = match changed.path {
             Cow::Borrowed(path) => {
@@ -117,6 +119,10 @@ impl CommittedBatch {
         let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
         for txn in batch.txns() {
             ahead.step(state);
+            // The allocator returns memory that the shards have read.
+            prefetch::tail(&steps);
+            prefetch::tail(&results);
+            prefetch::tail(&changes);
             let own = txn.origin.boot == boot && txn.origin.server == server;
             let behind_reads = own && txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0;
             let before = behind_reads.then(|| state.publish());
@@ -184,6 +190,16 @@ impl CommittedBatch {
     /// Returns the transactions in order, with their outcomes.
     pub fn steps(&self) -> impl Iterator<Item = (&ArchivedTxn<'_>, TxnOutcome<'_>)> {
         self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
+    }
+
+    /// Starts loading what a shard reads a few transactions after the one at `index`. Another core has written it.
+    #[inline]
+    pub(crate) fn prefetch_after(&self, index: usize) {
+        const TXNS_AHEAD: usize = 8;
+        if let (Some(batch), Some(step)) = (&self.batch, self.steps.get(index + TXNS_AHEAD)) {
+            batch.prefetch_txn(index + TXNS_AHEAD);
+            self.results.get(step.results.start).into_iter().for_each(prefetch::value);
+        }
     }
 
     #[inline]

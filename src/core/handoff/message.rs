@@ -244,6 +244,7 @@ impl<'a> ToSequencer<'a> {
     }
 
     /// Decodes a record without its length prefix. Panics if it is malformed, since only the local encoder produces these.
+    #[inline]
     pub fn decode(record: &'a [u8]) -> ToSequencer<'a> {
         let u32_at = |at: usize| u32::from_le_bytes(record[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().expect("eight bytes"));

@@ -128,6 +128,7 @@ impl PlannedChange<'_> {
     }
 
     /// Returns the change in its transaction form.
+    #[inline(always)]
     pub fn change(&self) -> Change<'_> {
         match self {
             PlannedChange::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
@@ -163,6 +164,7 @@ pub enum PrepareOutcome<'r> {
 
 impl PrepareOutcome<'_> {
     /// Returns the outcome in its transaction form.
+    #[inline(always)]
     pub fn op(&self) -> Op<'_> {
         match self {
             PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
@@ -311,6 +313,7 @@ impl Preparer {
     }
 
     /// Validates a single change or a multi, and records its effects in the overlay.
+    #[inline]
     pub fn decide<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> PrepareOutcome<'r> {
         match request {
             Request::Multi(ops) => PrepareOutcome::Multi(self.multi(context, ops)),
@@ -528,6 +531,7 @@ impl Preparer {
         Ok(PlannedChange::Check)
     }
 
+    #[inline(always)]
     pub(crate) fn existing(&self, context: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
         let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };

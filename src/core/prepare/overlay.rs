@@ -176,6 +176,7 @@ impl Overlay {
     }
 
     /// Sets the state of `path` after transaction `zxid`.
+    #[inline]
     pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
         let (hash, number) = (self.hash(path), self.steps.next_number());
         let Overlay { steps, newest, sorted, .. } = self;
@@ -236,10 +237,16 @@ impl Overlay {
 
     /// Drops the entries up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
-        while let Some(step) = self.steps.queue.pop_front_if(|step| step.zxid <= zxid) {
-            self.forget_owned(&step, VecDeque::pop_front);
-            self.forget_path(&step, self.steps.first);
-            self.steps.first += 1;
+        // Entries are large, so they are dropped in place.
+        if self.steps.queue.front().is_some_and(|step| step.zxid <= zxid) {
+            let (mut queue, first) = (std::mem::take(&mut self.steps.queue), self.steps.first);
+            for step in queue.iter().take_while(|step| step.zxid <= zxid) {
+                self.forget_owned(step, VecDeque::pop_front);
+                self.forget_path(step, self.steps.first);
+                self.steps.first += 1;
+            }
+            queue.drain(..(self.steps.first - first) as usize);
+            self.steps.queue = queue;
         }
         self.removals.applied(zxid);
         if self.is_empty() {

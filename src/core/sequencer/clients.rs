@@ -43,6 +43,10 @@ impl ClientIdentity {
     fn is(&self, origin: &Origin) -> bool {
         self.origin.is_connection_of(origin) || falconer_wire::mutant!(TrustsAnotherConnection)
     }
+
+    fn is_due_for_log(&self, now_ms: i64) -> bool {
+        self.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS)
+    }
 }
 
 impl ClientIdentities {
@@ -65,7 +69,18 @@ impl ClientIdentities {
     }
 
     pub fn identities(&self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
-        self.by_session.get(&session).filter(|client| client.is(origin)).map(|client| client.ids.clone())
+        self.get(session, origin).cloned()
+    }
+
+    #[inline]
+    pub fn get(&self, session: i64, origin: &Origin) -> Option<&Arc<Identities>> {
+        self.by_session.get(&session).filter(|client| client.is(origin)).map(|client| &client.ids)
+    }
+
+    /// Returns whether the connection's identities are known, and not [due to be logged](ClientIdentities::is_due_for_log).
+    #[inline]
+    pub fn is_logged(&self, session: i64, origin: &Origin, now_ms: i64) -> bool {
+        self.by_session.get(&session).is_some_and(|client| client.is(origin) && !client.is_due_for_log(now_ms))
     }
 
     /// Marks the connection as closing because its identities are unknown.
@@ -86,7 +101,7 @@ impl ClientIdentities {
     /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
     pub fn is_due_for_log(&mut self, session: i64, now_ms: i64) -> bool {
         let Some(client) = self.by_session.get_mut(&session) else { return false };
-        let needs_update = client.logged_ms.is_none_or(|logged_ms| now_ms.saturating_sub(logged_ms) >= IDENTITY_RELOG_MS);
+        let needs_update = client.is_due_for_log(now_ms);
         if needs_update {
             client.logged_ms = Some(now_ms);
         }

@@ -206,8 +206,11 @@ impl Sequencer {
             let zxid = self.next_zxid();
             return self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code: Code::SESSION_EXPIRED });
         }
-        let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
-        self.log_identity(submit.session, &ids, wall_ms);
+        // Cloning the identities takes two atomic operations, which most writes avoid.
+        if !self.clients.is_logged(submit.session, origin, wall_ms) {
+            let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
+            self.log_identity(submit.session, &ids, wall_ms);
+        }
         let request = Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
         let local = submit.local.filter(|_| self.owners.owner(submit.session, state).is_none());
         let upgrading = self.config.local.upgrading;
@@ -218,15 +221,16 @@ impl Sequencer {
             self.upgrade(&Origin { sequence: Origin::NO_REQUEST, ..*origin }, submit.session, terms, now_ms, wall_ms);
         }
         let zxid = self.next_zxid();
-        let mut context = RequestContext::new(state, submit.session, &ids, zxid, wall_ms);
-        context.owns_nothing = local.is_some() && !upgrading;
+        let ids = self.clients.get(submit.session, origin).expect("checked above");
         if let Request::Reconfig(wanted) = &request {
-            return match self.validate_reconfig(&context, wanted) {
+            return match self.validate_reconfig(&RequestContext::new(state, submit.session, &ids.clone(), zxid, wall_ms), wanted) {
                 Ok(members) => self.propose_members(zxid, wall_ms, members, Some((submit.session, *origin))),
                 Err(code) => self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code }),
             };
         }
         let &SubmitRequest { session, opcode, body, .. } = submit;
+        let mut context = RequestContext::new(state, session, ids, zxid, wall_ms);
+        context.owns_nothing = local.is_some() && !upgrading;
         if cost::nodes_asked(state, session, &request) >= self.config.large_step_nodes {
             let (origin, ids, owns_nothing, body) = (*origin, ids.clone(), context.owns_nothing, body.to_vec());
             self.validation =
@@ -234,7 +238,7 @@ impl Sequencer {
             return;
         }
         let decision = self.prepare.decide(&context, &request);
-        self.propose(zxid, wall_ms, session, origin, decision.op());
+        self.proposals.push(&Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: decision.op() }, &self.zab);
     }
 
     /// Logs the client's address and user when due, so that the history shows the author of each write.

@@ -24,6 +24,7 @@ impl Shard {
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         self.record_history(committed);
         for (index, (txn, step)) in committed.steps().enumerate() {
+            committed.prefetch_after(index);
             if let Some(view) = step.before {
                 self.advance_view(view);
             }

@@ -40,6 +40,7 @@ impl<const N: usize> DigestFields<N> {
 }
 
 /// Hashes the node's stat, owner and ACL. `acl` is the ACL's content hash.
+#[inline(always)]
 pub(super) fn stat_item(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> u128 {
     let (pzxid, owner, aversion, creates, count) =
         extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
