@@ -1,6 +1,6 @@
 //! Wake-up batching: after responding to many clients, an event loop sleeps until most of them have sent their next request.
 //!
-//! It waits only while such requests are outstanding. At other times, such as during a log write, any completion wakes it at once.
+//! It waits only while such requests are outstanding. At other times, any completion wakes it at once.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ impl WakeWindow {
 
     /// Returns how many completions to wait for and for how long. `idle`: the time until the next deadline.
     pub fn plan(&mut self, idle: Duration) -> (usize, Duration) {
-        self.has_waited = self.expected >= COMPLETIONS_MIN;
+        self.has_waited = self.is_enabled() && self.expected >= COMPLETIONS_MIN;
         // The last few clients would hold up all others.
         if self.has_waited { (self.expected - self.expected / 4, idle.min(self.limit)) } else { (1, idle) }
     }
@@ -55,6 +55,13 @@ mod tests {
         window.record(32, 0);
         assert_eq!(window.plan(IDLE), (24, LIMIT));
         window.record(0, 30);
+        assert_eq!(window.plan(IDLE), (1, IDLE));
+    }
+
+    #[test]
+    fn a_limit_of_zero_disables_the_window() {
+        let mut window = WakeWindow::from_micros(0);
+        window.record(30, 0);
         assert_eq!(window.plan(IDLE), (1, IDLE));
     }
 
