@@ -40,20 +40,34 @@ pub fn run(recover: &Recover) -> Exit {
             return Exit::Failed;
         }
     };
-    let (mut text, exit) = match (describe_loss(&disk), &recover.from_this_server) {
+    let mut inspected = describe_loss(&disk);
+    let mut absent = None;
+    if let Ok(Err(loss)) = &inspected
+        && let Some(found) = loss.damage.inspect_as_old_copy(&disk)
+    {
+        absent = Some(format!("the log lacks its files from {} on, as an old copy does", loss.damage.path));
+        inspected = Ok(Ok(Box::new(found)));
+    }
+    let (mut text, exit) = match (inspected, &recover.from_this_server) {
         (Ok(Ok(found)), Some(new)) => match survivor::rebuild(&disk, &found, new) {
-            Ok(text) => (text, Exit::Clean),
+            Ok(text) => {
+                (absent.map_or(String::new(), |absent| format!("Warning: {absent}. Any writes in them are lost.\n")) + &text, Exit::Clean)
+            }
             Err(error) => {
                 stderr_line!("{error}");
                 return Exit::Failed;
             }
         },
-        (Ok(Ok(found)), None) => match found.lost_writes(&disk) {
-            Some(zxid) => {
+        (Ok(Ok(found)), None) => match (absent, found.lost_writes(&disk)) {
+            (Some(absent), _) => {
+                let last = found.tail.zxid;
+                (format!("incomplete: {absent}. --from-this-server keeps the transactions up to zxid {last}"), Exit::Corrupt)
+            }
+            (None, Some(zxid)) => {
                 let last = found.tail.zxid;
                 (format!("incomplete: the log ends at zxid {last}, but this server has acknowledged writes up to {zxid}"), Exit::Corrupt)
             }
-            None => (describe(&found), Exit::Clean),
+            (None, None) => (describe(&found), Exit::Clean),
         },
         (Ok(Err(loss)), _) => (loss.to_string(), Exit::Corrupt),
         (Err(empty @ RecoveryError::Unformatted { .. }), _) => (empty.to_string(), if recover.show { Exit::Clean } else { Exit::Failed }),

@@ -1,6 +1,7 @@
 """Helpers for tests that copy, mix and inspect the data and log directories of stopped servers."""
 
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -10,6 +11,8 @@ import servers
 from sessions import end, kazoo_client
 
 PATIENCE_S = 30
+# A new server preallocates log segments in the background until it has this many.
+SEGMENTS = 4
 
 
 def long_only(*values, **options):
@@ -48,6 +51,16 @@ def remove(directory):
 def wait_for_service(server):
     until(server.log, lambda: server.serves() or not server.alive())
     assert server.alive(), f"exit code {server.child.returncode}:\n{server.log()}"
+    return server
+
+
+def superblock(server):
+    return subprocess.run([servers.BINARY, "inspect", server.data_dir / "superblock"], capture_output=True, text=True).stdout
+
+
+def wait_for_segments(server):
+    """Waits until preallocation has finished, so that all later copies of the log have the same files."""
+    until(server.log, lambda: re.search(rf"^segments +{SEGMENTS}$", superblock(server), re.MULTILINE))
     return server
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 import servers
-from directories import copy, log_dir, long_only, read, remove, until, wait_for_service, with_log_dir, write
+from directories import copy, log_dir, long_only, read, remove, superblock, until, wait_for_segments, wait_for_service, with_log_dir, write
 
 pytestmark = [pytest.mark.falconer_only("uses Falconer's data files"), pytest.mark.time_limit(120)]
 
@@ -281,7 +281,7 @@ def write_until_snapshot(server, prefix):
 def run(server, prefix, snapshots=False):
     """Starts the server, writes, and stops it. Returns the new nodes."""
     server.settings["snapCount"] = SNAPSHOT_TXNS if snapshots else 1_000_000
-    nodes = (write_until_snapshot if snapshots else write)(server.start(), prefix)
+    nodes = (write_until_snapshot if snapshots else write)(wait_for_segments(server.start()), prefix)
     wait_for_snapshot_commit(server)
     assert server.terminate()[0] == 0
     return nodes
@@ -289,11 +289,10 @@ def run(server, prefix, snapshots=False):
 
 def wait_for_snapshot_commit(server):
     """Waits until the superblock refers to the newest snapshot, if there is one."""
-    inspect = [servers.BINARY, "inspect", server.data_dir / "superblock"]
 
     def is_committed():
         newest = max(server.data_dir.glob("snapshot.*"), default=None)
-        return newest is None or newest.name in subprocess.run(inspect, capture_output=True, text=True).stdout
+        return newest is None or newest.name in superblock(server)
 
     until(server.log, is_committed)
 
@@ -302,7 +301,7 @@ def wait_for_snapshot_commit(server):
 def copies():
     made, server, other, ensemble = Copies(), standalone(), standalone(), three_servers()
     try:
-        nodes = write(server.start(), "a")
+        nodes = write(wait_for_segments(server.start()), "a")
         made.take("t1", server, nodes)
         nodes |= write(server, "b")
         server.terminate()

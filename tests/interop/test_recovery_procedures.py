@@ -9,7 +9,19 @@ import host_disk
 import pytest
 import servers
 import test_members
-from directories import copy, log_dir, long_only, read, remove, until, wait_for_service, wait_for_voters, with_log_dir, write
+from directories import (
+    copy,
+    log_dir,
+    long_only,
+    read,
+    remove,
+    until,
+    wait_for_segments,
+    wait_for_service,
+    wait_for_voters,
+    with_log_dir,
+    write,
+)
 
 pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(120)]
 
@@ -180,7 +192,7 @@ def test_resolve_a_conflicting_history(make_ensemble):
 
 def roll_back_log(server, snapshot):
     """Leaves a stopped standalone server with an old copy of its log. Returns the nodes in that log, and all nodes."""
-    old_nodes = write(with_log_dir(server).start(), "old")
+    old_nodes = write(wait_for_segments(with_log_dir(server).start()), "old")
     server.terminate()
     copy(log_dir(server), server.home / "old-log")
     server.settings |= {"snapCount": 2} if snapshot else {}
@@ -206,6 +218,26 @@ def test_continue_from_an_old_log(make_server, source):
         recover = re.search("`(falconer recover .*?)`", server.log())[1].replace("NEW_DIR", f"'{server.home}/a new directory'")
     output = shell(recover, server)
     assert "are lost" in output.splitlines()[1]
+    (install,) = blocks(output)
+    shell(install, server)
+    assert read(server.start()) == nodes
+
+
+def test_continue_from_an_old_log_with_fewer_segments(make_server):
+    recover, _ = commands("recover-from-disaster", "Continue from an old log")
+    server = make_server({})
+    nodes, _ = roll_back_log(server, snapshot=False)
+    # A missing file before the last one is not the mark of an old copy.
+    (log_dir(server) / "log.0001").rename(server.home / "aside")
+    assert "log.0001: corrupt" in shell(recover, server, code=3)
+    (server.home / "aside").rename(log_dir(server) / "log.0001")
+
+    (log_dir(server) / "log.0003").unlink()
+    os.truncate(log_dir(server) / "log.0002", 1 << 20)
+    assert server.spawn().wait() == 3
+    assert re.search("^incomplete: .*log.0002", shell(with_log_flag(INSPECT, server), server, code=3))
+    output = shell(recover, server)
+    assert "log.0002" in output and "are lost" in output
     (install,) = blocks(output)
     shell(install, server)
     assert read(server.start()) == nodes

@@ -328,7 +328,15 @@ pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
 
 /// `intact`: a snapshot whose file need not be verified.
 fn inspect_assuming<D: Disk>(disk: &D, intact: Option<SnapshotPointer>) -> Result<RecoveredLog, RecoveryError> {
-    let (superblock, spare) = read_superblock(disk)?;
+    inspect_with(disk, read_superblock(disk)?, intact)
+}
+
+/// Takes the result of [`read_superblock`].
+pub(super) fn inspect_with<D: Disk>(
+    disk: &D,
+    (superblock, spare): (Superblock, usize),
+    intact: Option<SnapshotPointer>,
+) -> Result<RecoveredLog, RecoveryError> {
     let slots = SegmentSlots::read(disk, &superblock)?;
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
     let start = choose_start(disk, &superblock, &slots, &snapshots, intact)?;
