@@ -22,7 +22,6 @@ pub struct BackgroundThreads {
     /// Indexed by lane.
     threads: [mpsc::Sender<BackgroundTask>; TaskLane::ALL.len()],
     scrubs: mpsc::Sender<Arc<TreeView>>,
-    has_apply_stage: bool,
 }
 
 impl BackgroundThreads {
@@ -30,15 +29,7 @@ impl BackgroundThreads {
     pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>, apply: Option<Option<usize>>) -> std::io::Result<BackgroundThreads> {
         let cpu = |lane| apply.flatten().filter(|_| lane == TaskLane::Tree);
         let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, cpu(lane), disk.clone(), server.clone()));
-        Ok(BackgroundThreads {
-            threads: [journal?, snapshots?, peers?, tree?],
-            scrubs: spawn_scrubs(server.clone())?,
-            has_apply_stage: apply.is_some(),
-        })
-    }
-
-    pub fn has_apply_stage(&self) -> bool {
-        self.has_apply_stage
+        Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], scrubs: spawn_scrubs(server.clone())? })
     }
 
     pub fn send(&self, task: BackgroundTask) {

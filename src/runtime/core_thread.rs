@@ -50,6 +50,8 @@ pub struct CoreThreadArgs {
     pub config: Arc<Config>,
     pub progress: Arc<LoadProgress>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
+    /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
+    pub has_apply_stage: bool,
 }
 
 /// A thread that runs a core's loop.
@@ -128,7 +130,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     {
         tracing::warn!(%error, "tuning.napi_busy_poll_us has no effect: it needs io_uring on Linux 6.9 or newer");
     }
-    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, .. } = args;
+    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, has_apply_stage, .. } = args;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
@@ -156,7 +158,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
         let mut pipeline = pipeline::Pipeline::new(pipeline_config, tree, node, journal);
         pipeline.set_commit_window(config.tuning.commit_window_us.into());
-        if ends.background.has_apply_stage() {
+        if has_apply_stage {
             pipeline.enable_apply_stage(ApplyStageConfig::default());
         }
         pipeline.enable_integrity_checks(repair::integrity_config(&config, server.now().wall_ms), server.now().ms);
@@ -173,6 +175,9 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let mut replica = Shard::new(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view);
     replica.set_restore_enabled(config.admin.restore_enabled);
     replica.set_feed(server.feed.clone());
+    if has_apply_stage {
+        replica.enable_write_lookups();
+    }
     replica.set_watch_replay(config.watch.replay);
     let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);
     Ok(Some(CoreLoop::new(server, core, ring, shard, pipeline, &config.tuning)))

@@ -284,6 +284,7 @@ impl RunningServer {
                 config: config.clone(),
                 progress: progress.clone(),
                 milestones: sender.clone(),
+                has_apply_stage: placements.apply.is_some(),
             };
             cores.push(spawn(args, placements.cores()[core])?);
         }

@@ -306,7 +306,7 @@ impl SimProcess {
             scrubbing: None,
         };
         if settings.tunes {
-            tune(&mut process.pipeline, settings);
+            tune(&mut process.pipeline, &mut process.shards, settings);
         }
         process.pipeline.set_feed(process.feed.clone());
         for (k, shard) in process.shards.iter_mut().enumerate() {
@@ -539,11 +539,12 @@ fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
     PipelineConfig { boot, server, cores, alone, tick_ms: TICK_MS, hash_seed: HASH_SEED, large_step_nodes: settings.offloads.then_some(1) }
 }
 
-/// Enables the apply stage on one server in three, and the group-commit window on one in five.
-fn tune(pipeline: &mut Pipeline, settings: &ProcessSettings) {
+/// Enables the apply stage and the shards' lookups on one server in three, and the group-commit window on one in five.
+fn tune(pipeline: &mut Pipeline, shards: &mut [SimShard], settings: &ProcessSettings) {
     let mut rng = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
     if rng.chance(33) {
         pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + rng.below(400), backlog_bytes_max: 4 << 10 });
+        shards.iter_mut().for_each(|shard| shard.replica.enable_write_lookups());
     }
     if rng.chance(20) {
         pipeline.set_commit_window(1000);

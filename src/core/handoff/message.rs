@@ -118,6 +118,8 @@ const REPORT: u32 = 3;
 const LARGE_REQUEST: u32 = 5;
 /// Like [`SUBMIT`], with a [`LocalSessionInfo`] after the fixed part.
 const LOCAL_SUBMIT: u32 = 4;
+/// Starts a prefix of a submit record, which `prepare::lookups` writes and removes.
+pub(crate) const WITH_LOOKUPS: u32 = 6;
 const LOCAL_BYTES: usize = SessionParams::BYTES + 8;
 
 /// The identities length that means "no identities in this record".
@@ -166,7 +168,7 @@ impl<'a> SubmitRequest<'a> {
     }
 
     /// Appends the record with its length prefix, leaving out the first `skip` bytes.
-    fn encode_from(&self, skip: usize, out: &mut Vec<u8>) {
+    pub(crate) fn encode_from(&self, skip: usize, out: &mut Vec<u8>) {
         out.reserve(SubmitRequest::prefix_bytes(self.ids.unwrap_or_default()) + self.body.len());
         self.encode_prefix(skip, out);
         out.extend_from_slice(self.body);

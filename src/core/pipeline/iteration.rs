@@ -18,6 +18,7 @@ use crate::integrity::{IntegrityConfig, is_digest_frame};
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, Journal, LogWriteId};
+use crate::prepare::lookups::ShardLookups;
 use crate::sequencer::{Sequencer, SequencerEffect};
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
@@ -296,7 +297,8 @@ impl Pipeline {
         let (Pipeline { node, tree, .. }, mut count) = (self, REQUESTS_PER_PREFETCH);
         if let Some(mut prefetch) = tree.view().prefetch().filter(|_| node.proposes()) {
             arrivals.peek(shard, count, |record| {
-                if let ToSequencer::Submit(submit) = ToSequencer::decode(record)
+                if let (None, record) = ShardLookups::split(record)
+                    && let ToSequencer::Submit(submit) = ToSequencer::decode(record)
                     && let Some(path) = leading_path(submit.opcode, submit.body)
                 {
                     prefetch.add(path);
@@ -304,7 +306,8 @@ impl Pipeline {
             });
         }
         arrivals.requests(shard, count, |record| {
-            node.up(shard as u16, ToSequencer::decode(record), tree.view(), now.ms, now.wall_ms);
+            let (lookups, record) = ShardLookups::split(record);
+            node.up_with_lookups(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
             count -= 1;
             node.admits()
         });

@@ -28,6 +28,7 @@ mod kerberos;
 mod leaderless;
 mod learners;
 mod local;
+mod lookups;
 mod members;
 mod replacement;
 mod samples;
@@ -88,7 +89,9 @@ impl SoloServer {
             tree_bytes_max,
             ..SequencerConfig::alone(shard_config.server, 2)
         };
-        SoloServer::start(SoloConfig { cluster: 1, replica: shard_config, node, state: state(), keeps_batches: true })
+        let mut server = SoloServer::start(SoloConfig { cluster: 1, replica: shard_config, node, state: state(), keeps_batches: true });
+        server.shards[1].enable_write_lookups();
+        server
     }
 
     fn open(&mut self, shard: usize) -> SoloClient {

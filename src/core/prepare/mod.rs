@@ -4,6 +4,7 @@
 //! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
 
 pub(crate) mod extension_writes;
+pub(crate) mod lookups;
 pub mod overlay;
 pub mod quota;
 pub(crate) mod removals;
@@ -20,6 +21,7 @@ use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, R
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
+use lookups::ShardLookups;
 use overlay::{AclView, NodeView, Overlay};
 use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
@@ -59,11 +61,13 @@ pub struct RequestContext<'a> {
     /// The session is local and cannot be upgraded, so it cannot own ephemeral nodes.
     pub owns_nothing: bool,
     acl_cache: AclResultCache,
+    /// The lookups of the request's shard, and the path in the request.
+    lookups: Option<(&'a ShardLookups<'a>, &'a str)>,
 }
 
 impl<'a> RequestContext<'a> {
     pub fn new(state: &'a TreeView, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
-        RequestContext { state, session, ids, zxid, time_ms, owns_nothing: false, acl_cache: AclResultCache::default() }
+        RequestContext { state, session, ids, zxid, time_ms, owns_nothing: false, acl_cache: AclResultCache::default(), lookups: None }
     }
 }
 
@@ -221,33 +225,43 @@ impl Preparer {
         Preparer { overlay: Overlay::new(config.hash_key), config, ..Preparer::default() }
     }
 
+    /// Returns the node as it will be once all proposals are applied.
     pub(crate) fn view(&self, context: &RequestContext<'_>, path: &str) -> Option<NodeView> {
-        if let Some(proposed) = self.overlay.get(path) {
+        let hash = self.overlay.hash(path);
+        if let Some(proposed) = self.overlay.get_hashed(path, hash) {
             return proposed.cloned();
         }
+        if let Some((lookups, requested)) = context.lookups
+            && self.overlay.applied_changes.is_unchanged_since(hash, lookups.as_of())
+            && let Some(node) = lookups.get(requested, path)
+        {
+            falconer_wire::mark!("write validated against a shard's lookup");
+            debug_assert_eq!(node, self.look_up(context, path), "a shard's lookup of {path} is stale");
+            return node;
+        }
+        self.look_up(context, path)
+    }
+
+    /// Returns a node that has no overlay entry.
+    #[inline(always)]
+    fn look_up(&self, context: &RequestContext<'_>, path: &str) -> Option<NodeView> {
         let (hinted_zxid, hints) = &mut *self.hints.borrow_mut();
         if std::mem::replace(hinted_zxid, context.state.applied()) != context.state.applied() {
             hints.clear();
         }
-        let known = context.state.find_with_hints(path, hints).map(|node| {
-            // One lookup of the node's record serves all fields.
-            let (stat, creates, owner) = node.stat_with_internals();
-            NodeView {
-                version: stat.version,
-                aversion: stat.aversion,
-                czxid: stat.czxid.into(),
-                mzxid: stat.mzxid.into(),
-                pzxid: stat.pzxid.into(),
-                ctime_ms: stat.ctime,
-                creates,
-                num_children: stat.num_children as u32,
-                owner,
-                mtime_ms: stat.mtime,
-                data_bytes: stat.data_length as usize,
-                acl: AclView::Interned(node.acl_id()),
-            }
-        });
-        known.filter(|node| !self.overlay.is_owner_closing(node.owner))
+        context.state.find_with_hints(path, hints).map(NodeView::of).filter(|node| !self.overlay.is_owner_closing(node.owner))
+    }
+
+    /// Lets the validation of `request` use the lookups that its shard has performed.
+    #[inline]
+    pub(crate) fn offer_lookups<'r>(&mut self, context: &mut RequestContext<'r>, request: &'r Request<'_>, lookups: &'r ShardLookups<'r>) {
+        self.overlay.applied_changes.start(context.state.applied());
+        context.lookups = request.path().map(|requested| (lookups, requested));
+    }
+
+    /// Records that transaction `zxid` changes nodes without being validated here. Nothing may be proposed until it is applied.
+    pub(crate) fn bypassed_by(&mut self, zxid: Zxid) {
+        self.overlay.applied_changes.record_for_all(zxid);
     }
 
     /// Returns NOAUTH unless the client has one of the permissions on the node.

@@ -1,10 +1,11 @@
 //! The overlay of proposed but unapplied changes, which `prepare` consults before the `TreeState`. An entry stays until the `TreeState` has
 //! applied its transaction.
 
+use super::lookups::AppliedChanges;
 use super::removals::BulkRemovals;
 use crate::id_map::IdMap;
 use crate::tree::owner::NodeOwner;
-use crate::tree::{AclId, TreeView};
+use crate::tree::{AclId, NodeRef, TreeView};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The ACL of a node, which may not be applied yet.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum AclView {
     /// An entry of the `TreeState`'s ACL table.
     Interned(AclId),
@@ -34,7 +35,7 @@ impl AclView {
 }
 
 /// A node including its proposed changes.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct NodeView {
     pub version: i32,
     pub aversion: i32,
@@ -56,6 +57,26 @@ pub struct NodeView {
 }
 
 impl NodeView {
+    #[inline(always)]
+    pub(super) fn of(node: NodeRef<'_>) -> NodeView {
+        // One lookup of the node's record serves all fields.
+        let (stat, creates, owner) = node.stat_with_internals();
+        NodeView {
+            version: stat.version,
+            aversion: stat.aversion,
+            czxid: stat.czxid.into(),
+            mzxid: stat.mzxid.into(),
+            pzxid: stat.pzxid.into(),
+            ctime_ms: stat.ctime,
+            creates,
+            num_children: stat.num_children as u32,
+            owner,
+            mtime_ms: stat.mtime,
+            data_bytes: stat.data_length as usize,
+            acl: AclView::Interned(node.acl_id()),
+        }
+    }
+
     /// Returns the Stat that a client will see once all proposals are applied.
     pub fn stat(&self) -> Stat {
         Stat {
@@ -145,6 +166,7 @@ pub struct Overlay {
     sorted: Option<BTreeSet<Box<str>>>,
     /// While a multi is being prepared, the number of its first entry.
     multi_from: Option<u64>,
+    pub(super) applied_changes: AppliedChanges,
 }
 
 impl Overlay {
@@ -152,13 +174,18 @@ impl Overlay {
         Overlay { key, ..Overlay::default() }
     }
 
-    fn hash(&self, path: &str) -> u64 {
+    #[inline]
+    pub(super) fn hash(&self, path: &str) -> u64 {
         xxh3_64_with_seed(path.as_bytes(), self.key)
     }
 
     /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is proposed.
     pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
-        let hash = self.hash(path);
+        self.get_hashed(path, self.hash(path))
+    }
+
+    #[inline]
+    pub(super) fn get_hashed(&self, path: &str, hash: u64) -> Option<Option<&NodeView>> {
         match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
             _ if falconer_wire::mutant!(PreparesAgainstStateAlone) => None,
             Some(number) => Some(self.steps.get(*number).node.as_ref()),
@@ -200,11 +227,13 @@ impl Overlay {
         }
         self.set(top, zxid, None);
         self.removals.remove_below(top, zxid, nodes);
+        self.applied_changes.record_for_all(zxid);
     }
 
     /// Records that `zxid` deletes the session's ephemeral nodes in the `TreeState`.
     pub fn end_session(&mut self, session: i64, zxid: Zxid) {
         self.removals.end_session(session, zxid);
+        self.applied_changes.record_for_all(zxid);
     }
 
     /// Starts a multi, whose changes can be rolled back.
@@ -245,7 +274,9 @@ impl Overlay {
                 self.forget_path(step, self.steps.first);
                 self.steps.first += 1;
             }
-            queue.drain(..(self.steps.first - first) as usize);
+            let dropped = ..(self.steps.first - first) as usize;
+            self.applied_changes.record(zxid, queue.range(dropped).map(|step| step.hash));
+            queue.drain(dropped);
             self.steps.queue = queue;
         }
         self.removals.applied(zxid);

@@ -58,6 +58,7 @@ use owners::{PendingSessionOwner, SessionOwners};
 use pacing::LargeTxnPacing;
 use proposals::Proposals;
 use replication::{SessionActivity, TentativeResponse};
+use requests::Lookups;
 use server_lists::ServerLists;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -410,9 +411,22 @@ impl Sequencer {
 
     /// Handles one record from a shard's ring.
     pub fn up(&mut self, shard: u16, up: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
-        match up {
-            ToSequencer::Submit(submit) if submit.route != self.gate.generation() => {}
-            ToSequencer::Submit(submit) => self.on_request(shard, &submit, state, now_ms, wall_ms),
+        self.up_with_lookups(shard, &up, None, state, now_ms, wall_ms);
+    }
+
+    /// Like [`Sequencer::up`], for a record that may have a prefix with lookups.
+    pub(crate) fn up_with_lookups(
+        &mut self,
+        shard: u16,
+        up: &ToSequencer<'_>,
+        lookups: Lookups<'_>,
+        state: &TreeView,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
+        match *up {
+            ToSequencer::Submit(ref submit) if submit.route != self.gate.generation() => {}
+            ToSequencer::Submit(ref submit) => self.on_request(shard, submit, lookups, state, now_ms, wall_ms),
             ToSequencer::Touch { session } if self.local.touch(session, shard, now_ms) => {}
             ToSequencer::Touch { session } => match self.leadership.leader_mut() {
                 Some(Leader { deadlines, .. }) => {

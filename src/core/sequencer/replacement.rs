@@ -25,6 +25,7 @@ impl Sequencer {
         self.proposals.close(&self.zab);
         self.propose(zxid, wall_ms, session, origin, Op::Replace);
         self.proposals.close(&self.zab);
+        self.prepare.bypassed_by(zxid);
         self.leadership.expect_leader().replacing = Some(zxid);
     }
 

@@ -167,7 +167,7 @@ impl Sequencer {
                 let Some(submit) = SubmitRequest::from_peer(record) else { return self.bad_peer(peer, &"invalid forwarded request") };
                 if self.orders_at_once() {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
-                    self.submit(&origin, &submit, state, now_ms, wall_ms);
+                    self.submit(&origin, &submit, None, state, now_ms, wall_ms);
                 } else if self.parked.bytes_of(peer) <= self.config.waiting.forwarded_bytes_max {
                     self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), state, now_ms, wall_ms);
                 } else {
@@ -216,10 +216,10 @@ impl Sequencer {
             match (forwards, server == self.server()) {
                 (true, true) => self.forward(shard, &submit, state),
                 (true, false) => {}
-                (false, true) => self.order_own(shard, &submit, state, now_ms, wall_ms),
+                (false, true) => self.order_own(shard, &submit, None, state, now_ms, wall_ms),
                 (false, false) => {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot, server, shard };
-                    self.submit(&origin, &submit, state, now_ms, wall_ms);
+                    self.submit(&origin, &submit, None, state, now_ms, wall_ms);
                 }
             }
             self.forwarded.inherit_crashes(&request);

@@ -9,6 +9,7 @@ use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::{LocalSessionInfo, SessionParams, op};
 use crate::prepare::RequestContext;
+use crate::prepare::lookups::ShardLookups;
 use crate::tree::path;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
@@ -18,14 +19,25 @@ use falconer_wire::request::{Request, opcode};
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 
+/// The lookups that a local shard has performed for a request, if any.
+pub(crate) type Lookups<'a> = Option<&'a ShardLookups<'a>>;
+
 impl Sequencer {
     /// Handles a request from a local shard.
-    pub(super) fn on_request(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+    pub(super) fn on_request(
+        &mut self,
+        shard: u16,
+        submit: &SubmitRequest<'_>,
+        lookups: Lookups<'_>,
+        state: &TreeView,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
         if self.config.local.enabled && self.handle_locally(&self.origin(shard, submit), submit, state, now_ms) {
             return;
         }
         if self.orders_at_once() && self.has_forward_capacity() {
-            return self.order_own(shard, submit, state, now_ms, wall_ms);
+            return self.order_own(shard, submit, lookups, state, now_ms, wall_ms);
         }
         if let RoleStatus::Following { serving: true, .. } = self.zab.role_status()
             && self.parked.is_empty()
@@ -56,14 +68,22 @@ impl Sequencer {
 
     /// Orders a local request as the leader. Except on a standalone server it is tracked like a forwarded one, because this server may be
     /// deposed before it commits.
-    pub(super) fn order_own(&mut self, shard: u16, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+    pub(super) fn order_own(
+        &mut self,
+        shard: u16,
+        submit: &SubmitRequest<'_>,
+        lookups: Lookups<'_>,
+        state: &TreeView,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
         let origin = self.origin(shard, submit);
         let submit = &self.with_local_session(&origin, submit);
         if self.may_be_deposed() {
             let ids = if submit.ids.is_none() { self.clients.identities(submit.session, &origin) } else { None };
             self.forwarded.sent(shard, submit.conn.0, submit.sequence, submit.record(), ids);
         }
-        self.submit(&origin, submit, state, now_ms, wall_ms);
+        self.submit(&origin, submit, lookups, state, now_ms, wall_ms);
     }
 
     /// False for a standalone server.
@@ -91,7 +111,15 @@ impl Sequencer {
     }
 
     /// Orders a request as the leader.
-    pub(super) fn submit(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+    pub(super) fn submit(
+        &mut self,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        lookups: Lookups<'_>,
+        state: &TreeView,
+        now_ms: u64,
+        wall_ms: i64,
+    ) {
         self.forget_upgraded(origin.server, submit);
         if let Some(ids) = submit.ids {
             self.record_identities(origin, submit, ids, state);
@@ -117,7 +145,7 @@ impl Sequencer {
                 self.leadership.expect_leader().deadlines.remove(submit.session);
                 self.close_session(submit.session, *origin, state, wall_ms);
             }
-            _ => self.write(origin, submit, state, now_ms, wall_ms),
+            _ => self.write(origin, submit, lookups, state, now_ms, wall_ms),
         }
     }
 
@@ -194,14 +222,16 @@ impl Sequencer {
         }
         self.clients.forget(session);
         // A large close skips the overlay: later writes wait for it anyway, and walking its nodes here would also stall reads.
-        if !self.begin_if_large(zxid, cost::weight_owned(state, session), true) {
+        if self.begin_if_large(zxid, cost::weight_owned(state, session), true) {
+            self.prepare.bypassed_by(zxid);
+        } else {
             self.prepare.close_session(&RequestContext::new(state, session, &Identities::default(), zxid, wall_ms));
         }
         self.owners.on_closed(session, zxid);
         self.propose(zxid, wall_ms, session, &origin, Op::CloseSession);
     }
 
-    fn write(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+    fn write(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, lookups: Lookups<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         if self.owners.is_closing(submit.session) {
             let zxid = self.next_zxid();
             return self.propose(zxid, wall_ms, submit.session, origin, Op::Error { code: Code::SESSION_EXPIRED });
@@ -236,6 +266,9 @@ impl Sequencer {
             self.validation =
                 Some(ValidationState::Queued(LongRequest { zxid, time_ms: wall_ms, session, origin, ids, owns_nothing, opcode, body }));
             return;
+        }
+        if let Some(lookups) = lookups {
+            self.prepare.offer_lookups(&mut context, &request, lookups);
         }
         let decision = self.prepare.decide(&context, &request);
         self.proposals.push(&Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: decision.op() }, &self.zab);

@@ -38,6 +38,7 @@ impl Shard {
                     requester.into_iter().for_each(|id| self.sessions.end_create(id, Some(session)));
                     self.detach_session(session, false, origin);
                 }
+                ArchivedOp::NewEpoch { leader } => self.is_on_leader = *leader == self.config.server,
                 _ => {}
             }
             let notified = if self.watches().is_empty() { 0 } else { self.fire_watches(committed, index) };

@@ -79,6 +79,9 @@ pub struct Shard {
     open: bool,
     quorum_lost: bool,
     restore_enabled: bool,
+    write_lookups_enabled: bool,
+    /// This server began the epoch of the last applied transaction.
+    is_on_leader: bool,
     /// Outstanding requests on the other shards, as last reported.
     outstanding_elsewhere: u64,
     queued_limit_reached_ms: Option<u64>,
@@ -120,6 +123,8 @@ impl Shard {
             open: config.alone,
             quorum_lost: false,
             restore_enabled: true,
+            write_lookups_enabled: false,
+            is_on_leader: false,
             outstanding_elsewhere: 0,
             queued_limit_reached_ms: None,
             kerberos_tokens_in_flight: 0,
@@ -297,6 +302,11 @@ impl Shard {
     #[doc(hidden)]
     pub fn set_restore_enabled(&mut self, enabled: bool) {
         self.restore_enabled = enabled;
+    }
+
+    /// Makes this shard look up the nodes of its writes for the sequencer. Its records then have a prefix that only a `Pipeline` accepts.
+    pub fn enable_write_lookups(&mut self) {
+        self.write_lookups_enabled = true;
     }
 
     /// Replaces the rate limits.

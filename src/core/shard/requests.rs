@@ -104,14 +104,19 @@ impl Shard {
         if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) { bytes.len() } else { used }
     }
 
-    /// Prefetches the nodes that the next few frames read. Returns the total size of those frames.
+    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
     fn prefetch(&self, bytes: &[u8]) -> usize {
         let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
         let mut frames = jute::JuteReader::new(bytes);
         let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
-        let reads = requests.filter(|(_, op, _)| !is_sequenced(*op));
-        reads.filter_map(|(_, op, body)| leading_path(op, body)).for_each(|path| prefetch.add(path));
+        let looked_up = requests.filter(|(_, op, _)| !is_sequenced(*op) || self.looks_up_writes());
+        looked_up.filter_map(|(_, op, body)| leading_path(op, body)).for_each(|path| prefetch.add(path));
         bytes.len() - frames.rest().len()
+    }
+
+    /// Only the leader validates writes, so another server's lookups would be wasted.
+    fn looks_up_writes(&self) -> bool {
+        self.write_lookups_enabled && self.is_on_leader
     }
 
     fn may_execute(&mut self, conn: &mut ClientConn) -> bool {
@@ -243,6 +248,9 @@ impl Shard {
         let mut echo = Vec::new();
         if let Request::Sync { path } = &request {
             jute::write_string(&mut echo, path);
+        }
+        if self.looks_up_writes() {
+            self.submits.attach_lookups(&self.state, &request);
         }
         self.submit(conn, xid, op, body, &echo, cost);
         self.metrics.sample(conn, &conn.ids, frame, 0, cost, self.now_us);

@@ -3,8 +3,10 @@
 use super::conn::{ClientConn, ConnPhase};
 use crate::conn_id::ConnId;
 use crate::handoff::message::{SequencerResponse, SubmitRequest, ToSequencer};
+use crate::prepare::lookups::ShardLookups;
+use crate::tree::TreeView;
 use falconer_wire::limits::SUBMITS_BYTES_MAX;
-use falconer_wire::request::opcode;
+use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
@@ -28,6 +30,8 @@ pub(super) struct SubmitQueue {
     earlier: VecDeque<Vec<u8>>,
     records: Vec<u8>,
     staged: Option<StagedWrite>,
+    /// The prefix for the next request's record.
+    lookups: Vec<u8>,
     leader_generation: u32,
 }
 
@@ -77,6 +81,11 @@ impl SubmitQueue {
         record.encode(&mut self.records);
     }
 
+    /// Looks up the nodes of the request that is queued next.
+    pub fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>) {
+        ShardLookups::encode(view, request, &mut self.lookups);
+    }
+
     /// Queues a request. Returns its sequence number and the size of the identities sent with it, once per leader generation.
     #[inline]
     pub fn push_request(&mut self, conn: &mut ClientConn, opcode: i32, body: &[u8]) -> (u32, usize) {
@@ -98,10 +107,24 @@ impl SubmitQueue {
         let ids = sends_ids.then(|| conn.ids.encoded());
         let request = SubmitRequest { conn: conn.id, sequence, route, opcode, session: conn.session, local: None, ids, body };
         if body.len() > STAGED_BYTES_MIN && self.has_staged(conn, body) {
+            self.lookups.clear();
             return self.push_staged(SubmitRequest { ids: Some(conn.ids.encoded()), ..request });
         }
-        self.push(ToSequencer::Submit(request));
+        if self.lookups.is_empty() {
+            self.push(ToSequencer::Submit(request));
+        } else {
+            self.push_with_lookups(&request);
+        }
         ids.map_or(0, <[u8]>::len)
+    }
+
+    fn push_with_lookups(&mut self, request: &SubmitRequest<'_>) {
+        let start = self.records.len();
+        self.records.extend_from_slice(&[0; 4]);
+        self.records.append(&mut self.lookups);
+        request.encode_from(4, &mut self.records);
+        let (len, record) = self.records[start..].split_at_mut(4);
+        len.copy_from_slice(&(record.len() as u32).to_le_bytes());
     }
 
     #[cold]

@@ -1,0 +1,213 @@
+//! Node lookups that a shard performs for the sequencer.
+//!
+//! A lookup does not need the total order unless the node changes in the meantime, which is rare. A shard can therefore attach the nodes of a
+//! write to its record, as they are in the shard's view. The sequencer's overlay holds all changes that are not applied, and
+//! [`AppliedChanges`] covers those between the shard's view and the sequencer's. If neither has the path, the shard's result is current.
+//! Otherwise the sequencer ignores it.
+//!
+//! ```text
+//! kind u32 | state of the node u16, of its parent u16 | zxid of the view u64 | fields of each node that exists | the submit record
+//! ```
+//! The prefix never leaves the process: it is dropped when a request is queued or forwarded.
+
+use super::overlay::{AclView, NodeView};
+use crate::handoff::message::WITH_LOOKUPS;
+use crate::tree::{AclId, TreeView, path as paths};
+use falconer_wire::mutant;
+use falconer_wire::request::Request;
+use falconer_wire::zxid::Zxid;
+
+const HEADER_BYTES: usize = 16;
+const NODE_WORDS: usize = 9;
+type NodeFields = [u8; 8 * NODE_WORDS];
+
+const SKIPPED: u16 = 0;
+const ABSENT: u16 = 1;
+const FOUND: u16 = 2;
+
+/// The membership and the quota statistics below this node change without an entry in the overlay.
+const SYSTEM_PREFIX: &str = "/zookeeper";
+
+/// The results of a shard's lookups for one request. Each is `None` if it was skipped, and `Some(None)` if the node does not exist.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardLookups<'a> {
+    as_of: Zxid,
+    node: Option<Option<&'a NodeFields>>,
+    parent: Option<Option<&'a NodeFields>>,
+}
+
+impl<'a> ShardLookups<'a> {
+    /// Looks up the nodes that validating a single change needs, and appends the prefix to `out`. Appends nothing for other requests.
+    pub fn encode(view: &TreeView, request: &Request<'_>, out: &mut Vec<u8>) {
+        let (path, needs_node, needs_parent) = match request {
+            Request::SetData { path, .. } | Request::SetAcl { path, .. } => (path, true, false),
+            Request::Delete { path, .. } => (path, true, true),
+            // The sequencer completes a sequential name.
+            Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
+                (&create.path, !create.mode.is_sequential(), true)
+            }
+            _ => return,
+        };
+        if path.starts_with(SYSTEM_PREFIX) {
+            return;
+        }
+        let wanted = [needs_node.then_some(&**path), if needs_parent { paths::parent(path) } else { None }];
+        let found = wanted.map(|path| path.map(|path| view.find(path)));
+        out.extend_from_slice(&WITH_LOOKUPS.to_le_bytes());
+        for result in found {
+            out.extend_from_slice(&result.map_or(SKIPPED, |node| node.map_or(ABSENT, |_| FOUND)).to_le_bytes());
+        }
+        out.extend_from_slice(&view.applied().0.to_le_bytes());
+        for node in found.into_iter().flatten().flatten() {
+            out.extend_from_slice(encode_node(&NodeView::of(node), node.acl_id()).as_flattened());
+        }
+    }
+
+    /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the prefix is malformed.
+    #[inline]
+    pub fn split(record: &'a [u8]) -> (Option<ShardLookups<'a>>, &'a [u8]) {
+        let Some((header, mut rest)) = record.split_first_chunk::<HEADER_BYTES>().filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes())
+        else {
+            return (None, record);
+        };
+        let mut result = |at: usize| match u16::from_le_bytes([header[at], header[at + 1]]) {
+            SKIPPED => None,
+            ABSENT => Some(None),
+            _ => {
+                let fields;
+                (fields, rest) = rest.split_first_chunk().expect("the prefix has the fields of each node that exists");
+                Some(Some(fields))
+            }
+        };
+        let (node, parent) = (result(4), result(6));
+        let as_of = Zxid(u64::from_le_bytes(*header.last_chunk().expect("the header ends with the zxid")));
+        (Some(ShardLookups { as_of, node, parent }), rest)
+    }
+
+    /// Returns the zxid of the shard's view.
+    pub(super) fn as_of(&self) -> Zxid {
+        self.as_of
+    }
+
+    /// Returns the result for `path`, if the shard looked it up. `requested` is the path in the request.
+    #[inline]
+    pub(super) fn get(&self, requested: &str, path: &str) -> Option<Option<NodeView>> {
+        let result = match path {
+            _ if path == requested => self.node,
+            _ if self.parent.is_some() && paths::parent(requested) == Some(path) => self.parent,
+            _ => None,
+        };
+        result.map(|fields| fields.map(decode_node))
+    }
+}
+
+fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {
+    let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
+    [
+        node.czxid.0,
+        node.mzxid.0,
+        node.pzxid.0,
+        node.ctime_ms as u64,
+        node.mtime_ms as u64,
+        node.owner as u64,
+        pair(node.version as u32, node.aversion as u32),
+        pair(node.creates, node.num_children),
+        pair(node.data_bytes as u32, acl.0),
+    ]
+    .map(u64::to_le_bytes)
+}
+
+#[inline]
+fn decode_node(fields: &NodeFields) -> NodeView {
+    let word = |index: usize| u64::from_le_bytes(fields.as_chunks().0[index]);
+    let (low, high) = (|index| word(index) as u32, |index| (word(index) >> 32) as u32);
+    NodeView {
+        czxid: Zxid(word(0)),
+        mzxid: Zxid(word(1)),
+        pzxid: Zxid(word(2)),
+        ctime_ms: word(3) as i64,
+        mtime_ms: word(4) as i64,
+        owner: word(5) as i64,
+        version: low(6) as i32,
+        aversion: high(6) as i32,
+        creates: low(7),
+        num_children: high(7),
+        data_bytes: low(8) as usize,
+        acl: AclView::Interned(AclId(high(8))),
+    }
+}
+
+/// With 500 changes between the two views, 6% of the lookups are repeated needlessly. A larger table would not stay in the cache.
+const SLOTS: usize = 8192;
+
+/// An upper bound on the zxid of each path's last change that has left the overlay.
+#[derive(Default)]
+pub(super) struct AppliedChanges {
+    /// The bound for all paths. It covers changes that have no overlay entry per node, and those from before `by_path` existed.
+    all: Zxid,
+    /// Allocated only once a shard sends lookups.
+    by_path: Option<Box<PathBounds>>,
+}
+
+/// Changes leave the overlay in numbered steps. When a number is reused its zxid grows, so it remains a bound for the earlier step.
+struct PathBounds {
+    /// By path hash, the step of the last change.
+    steps: [u8; SLOTS],
+    /// By step, the zxid that was applied.
+    zxids: [Zxid; 256],
+    step: u8,
+}
+
+impl AppliedChanges {
+    /// Starts recording, unless it has started already. The overlay holds all changes after `applied`.
+    #[inline]
+    pub fn start(&mut self, applied: Zxid) {
+        if self.by_path.is_none() {
+            self.by_path = Some(Box::new(PathBounds { steps: [0; SLOTS], zxids: [Zxid::ZERO; 256], step: 0 }));
+            self.all = self.all.max(applied);
+        }
+    }
+
+    /// Records changes up to `applied` to the paths with these hashes. `applied` must not decrease.
+    #[inline]
+    pub fn record(&mut self, applied: Zxid, hashes: impl Iterator<Item = u64>) {
+        if let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref_mut() {
+            *step = step.wrapping_add(1);
+            zxids[usize::from(*step)] = applied;
+            hashes.for_each(|hash| steps[hash as usize % SLOTS] = *step);
+        }
+    }
+
+    pub fn record_for_all(&mut self, zxid: Zxid) {
+        if !mutant!(LookupsSurviveBulkRemoval) {
+            self.all = self.all.max(zxid);
+        }
+    }
+
+    /// Returns whether no change to the path with this hash is recorded after `zxid`.
+    #[inline]
+    pub fn is_unchanged_since(&self, hash: u64, zxid: Zxid) -> bool {
+        let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref() else { return false };
+        let is_before = |step: u8| zxids[usize::from(step)] <= zxid;
+        self.all <= zxid && (is_before(*step) || is_before(steps[hash as usize % SLOTS]) || mutant!(TrustsStaleLookups))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_stays_recorded_when_its_step_number_is_reused() {
+        let mut changes = AppliedChanges::default();
+        changes.start(Zxid(5));
+        assert!(!changes.is_unchanged_since(1, Zxid(4)) && changes.is_unchanged_since(1, Zxid(5)));
+        changes.record(Zxid(6), [1].into_iter());
+        for applied in (7..1000).map(Zxid) {
+            changes.record(applied, [2].into_iter());
+            assert!(!changes.is_unchanged_since(1, Zxid(5)) && !changes.is_unchanged_since(2, Zxid(applied.0 - 1)));
+            assert!(changes.is_unchanged_since(2, applied));
+        }
+        assert!(changes.is_unchanged_since(1, Zxid(990)));
+    }
+}
