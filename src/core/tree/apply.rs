@@ -5,6 +5,7 @@
 //! A transaction that is inconsistent with the state, such as an update of a missing node, is skipped whole, also on log replay. If the
 //! leader is faulty, every server skips it in the same way. If only this server does, its digest differs and `integrity` replaces it.
 
+use super::digest::{PendingStats, StatItem};
 use super::heap::{Heap, HeapHandle};
 use super::nodes::NodeExtra;
 use super::nodes::{NodeHeader, NodeInit, NodeLocation};
@@ -128,6 +129,7 @@ impl TreeState {
         sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
         let list = before.find(path::CONFIG).expect("the config node cannot be deleted");
         step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("the config node always exists");
+        self.settle();
         self.view.root.applied = zxid;
     }
 
@@ -140,35 +142,53 @@ impl TreeState {
         self.view.root.nodes.find(self.heap.mem(), path)
     }
 
+    /// Completes the work that changes have deferred. Call before using the digest or the subtree totals.
+    #[inline]
+    pub(crate) fn settle(&mut self) {
+        self.settle_creates();
+        self.digest_pending_stats();
+    }
+
+    fn digest_pending_stats(&mut self) {
+        let sum = self.pending_stats.take_sum();
+        self.digest_with(|all| all.wrapping_add(sum));
+    }
+
     /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
     #[inline]
     pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.settle();
+        self.settle_creates();
         self.create_run.forget(self.node(node).node().number());
-        let (sum, due) = self.derived(node, path);
-        self.digest_with(|all| all.wrapping_sub(sum));
-        if let Some((number, due)) = due {
+        if let Some((number, due)) = self.queue_stat(node, path, |pending| &mut pending.removed) {
             self.reap.remove(number, due);
         }
     }
 
-    /// Reverses [`TreeState::before_stat_change`] after the stat has changed. Returns the stat's contribution to the digest.
+    /// Reverses [`TreeState::before_stat_change`] after the stat has changed.
     #[inline]
-    pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) -> u128 {
-        let (sum, due) = self.derived(node, path);
-        self.digest_with(|all| all.wrapping_add(sum));
-        if let Some((number, due)) = due {
+    pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
+        if let Some((number, due)) = self.queue_stat(node, path, |pending| &mut pending.added) {
             self.reap.insert(number, due);
         }
-        sum
     }
 
-    /// Returns the stat's contribution to the digest (0 if the digest is disabled) and the node's entry in the reap index.
+    /// Adds the node's stat to one `list` of pending items, unless the digest is disabled. Returns the node's entry in the reap index.
     #[inline(always)]
-    fn derived(&self, node: HeapHandle, path: HashedPath<'_>) -> (u128, Option<(u32, ReapKey)>) {
-        let node = self.node(node);
+    fn queue_stat(
+        &mut self,
+        node: HeapHandle,
+        path: HashedPath<'_>,
+        list: impl FnOnce(&mut PendingStats) -> &mut Vec<StatItem>,
+    ) -> Option<(u32, ReapKey)> {
+        if self.pending_stats.is_full() {
+            self.digest_pending_stats();
+        }
+        let node = self.view.node(node);
         let extra = node.extra();
-        (self.digest().map_or(0, |_| node.stat_item(path, extra.as_ref())), extra.and_then(|extra| due(&node, &extra)))
+        if self.view.digest().is_some() {
+            list(&mut self.pending_stats).push(node.unhashed_stat(path, extra.as_ref()));
+        }
+        extra.and_then(|extra| due(&node, &extra))
     }
 
     #[inline]
@@ -176,13 +196,12 @@ impl TreeState {
         self.view.root.digest = self.view.root.digest.map(change);
     }
 
-    /// Adds the node's data to the digest. Call after setting the data.
+    /// Adds the node's new data to the digest. It takes the caller's `data`, because reading the fresh copy would stall.
     #[inline]
-    pub(super) fn digest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
+    pub(super) fn digest_data(&mut self, location: NodeLocation, path: HashedPath<'_>, data: Option<&[u8]>) {
         if self.digest().is_some() {
-            let node = self.node(location.handle);
-            let item = node.data_item(path);
-            if node.data_bytes() >= digest::LONG_DATA_BYTES {
+            let item = digest::data_item(path, data);
+            if data.is_some_and(|data| data.len() >= digest::LONG_DATA_BYTES) {
                 self.long_data.insert((location.key, path.hash), item);
             }
             self.digest_with(|all| all.wrapping_add(item));
@@ -245,7 +264,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) -> ApplyResult<()> {
-        self.state.settle();
+        self.state.settle_creates();
         self.state.check_multi(changes)?;
         let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
         for change in changes {
@@ -356,7 +375,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
         self.state.create_run.add(created);
         self.state.after_stat_change(location.handle, hashed);
-        self.state.digest_data(location, hashed);
+        self.state.digest_data(location, hashed, data);
         if let Some(session) = session {
             self.add_ephemeral(location, path, owner, session);
         }
@@ -412,7 +431,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut location, &fields, Some(data));
         root.data_bytes = root.data_bytes - old_bytes + new_bytes;
-        self.state.digest_data(location, hashed);
+        self.state.digest_data(location, hashed, data);
         self.state.after_stat_change(location.handle, hashed);
         self.record_change(ChangeKind::DataChanged, &shown, location);
         self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);

@@ -4,6 +4,8 @@
 //! are excluded, so servers with different memory layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
 use super::nodes::{NodeExtra, NodeHeader};
+use super::path::HashedPath;
+use super::quota;
 use super::session::SessionRecord;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
@@ -33,33 +35,79 @@ impl<const N: usize> DigestFields<N> {
         self.len += field.len();
     }
 
-    fn hash(&self, seed: u64) -> u128 {
+    fn finish(self) -> [u8; N] {
         debug_assert_eq!(self.len, N);
-        xxh3_128_with_seed(&self.bytes, seed)
+        self.bytes
     }
 }
 
-/// Hashes the node's stat, owner and ACL. `acl` is the ACL's content hash.
-#[inline(always)]
-pub(super) fn stat_item(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> u128 {
-    let (pzxid, owner, aversion, creates, count) =
-        extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
-    let mut fields = DigestFields::<73>::new(STAT);
-    for field in [node.czxid.0, node.mzxid.0, pzxid.0, acl] {
-        fields.put(&field.to_le_bytes());
-    }
-    for field in [node.ctime_ms, node.mtime_ms, owner] {
-        fields.put(&field.to_le_bytes());
-    }
-    for field in [node.version as u32, aversion as u32, creates, count] {
-        fields.put(&field.to_le_bytes());
-    }
-    fields.hash(path_hash)
+/// The item for a node's stat, owner and ACL, before it is hashed.
+pub(super) struct StatItem {
+    fields: [u8; 73],
+    path_hash: u64,
 }
 
-pub(super) fn data_item(path_hash: u64, data: Option<&[u8]>) -> u128 {
+impl StatItem {
+    /// `acl` is the ACL's content hash.
+    #[inline(always)]
+    pub fn new(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> StatItem {
+        let (pzxid, owner, aversion, creates, count) =
+            extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
+        let mut fields = DigestFields::new(STAT);
+        for field in [node.czxid.0, node.mzxid.0, pzxid.0, acl] {
+            fields.put(&field.to_le_bytes());
+        }
+        for field in [node.ctime_ms, node.mtime_ms, owner] {
+            fields.put(&field.to_le_bytes());
+        }
+        for field in [node.version as u32, aversion as u32, creates, count] {
+            fields.put(&field.to_le_bytes());
+        }
+        StatItem { fields: fields.finish(), path_hash }
+    }
+
+    #[inline(always)]
+    pub fn hash(&self) -> u128 {
+        xxh3_128_with_seed(&self.fields, self.path_hash)
+    }
+}
+
+/// Stat items that wait to enter or leave the digest.
+///
+/// The hash reads across the boundaries of the fields. Right after they are written, such a read stalls until all earlier stores have
+/// reached the cache, including those to cold heap slots. Hashing many items together pays for that once.
+#[derive(Default)]
+pub(super) struct PendingStats {
+    pub added: Vec<StatItem>,
+    pub removed: Vec<StatItem>,
+}
+
+impl PendingStats {
+    /// Whether more items would no longer stay in the first-level cache.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.added.len() + self.removed.len() >= 64
+    }
+
+    /// Removes all items, and returns their net contribution to the digest.
+    #[inline]
+    pub fn take_sum(&mut self) -> u128 {
+        let sum = |items: &mut Vec<StatItem>| {
+            let sum = items.iter().fold(0u128, |sum, item| sum.wrapping_add(item.hash()));
+            items.clear();
+            sum
+        };
+        sum(&mut self.added).wrapping_sub(sum(&mut self.removed))
+    }
+}
+
+/// The item is 0 for quota stats nodes, which the server updates in place.
+pub(super) fn data_item(path: HashedPath<'_>, data: Option<&[u8]>) -> u128 {
+    if quota::is_stats(path.path) {
+        return 0;
+    }
     let tag = if data.is_some() { DATA } else { DATA_NULL };
-    xxh3_128_with_seed(data.unwrap_or_default(), path_hash ^ u64::from(tag) << 56)
+    xxh3_128_with_seed(data.unwrap_or_default(), path.hash ^ u64::from(tag) << 56)
 }
 
 pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
@@ -72,5 +120,5 @@ pub(super) fn session_item(id: i64, session: &SessionRecord) -> u128 {
     fields.put(&owner.boot.to_le_bytes());
     fields.put(&owner.server.to_le_bytes());
     fields.put(&owner.shard.to_le_bytes());
-    fields.hash(0)
+    xxh3_128_with_seed(&fields.finish(), 0)
 }

@@ -35,7 +35,7 @@ impl TreeState {
         let (heap, root) = self.parts();
         root.nodes.rewrite(heap, &mut location, &fields, Some(Some(&data)));
         if flip == BitFlip::Transaction {
-            self.digest_data(location, hashed);
+            self.digest_data(location, hashed, Some(&data));
         }
         if flip == BitFlip::Name {
             let name = self.node(location.handle).node().name_bytes();

@@ -87,6 +87,7 @@ pub struct TreeState {
     compaction: Option<compaction::CompactionCursor>,
     hints: ParentHints,
     create_run: run::CreateRun,
+    pending_stats: digest::PendingStats,
     unindexed: replay::UnindexedNodes,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
@@ -160,8 +161,20 @@ impl TreeState {
             skipped: 0,
         };
         let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root };
-        let (reap, long_data, hints, create_run, unindexed) = Default::default();
-        TreeState { heap, view, acls: table, reap, long_data, compaction: None, hints, create_run, unindexed, admissions: BTreeMap::new() }
+        let (reap, long_data, hints, create_run, pending_stats, unindexed) = Default::default();
+        TreeState {
+            heap,
+            view,
+            acls: table,
+            reap,
+            long_data,
+            compaction: None,
+            hints,
+            create_run,
+            pending_stats,
+            unindexed,
+            admissions: BTreeMap::new(),
+        }
     }
 
     /// The latest admission of each server since the snapshot that this state was loaded from: server id, disk id and zxid.

@@ -42,7 +42,7 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
 
 impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     pub(super) fn new(step: &'a mut TxnApplier<'s, 'o, 't>) -> Self {
-        step.state.settle();
+        step.state.settle_creates();
         Removal { step, pending: Vec::new(), uncounted: PendingQuotaUsage::default(), owned: SmallVec::new(), ends_session: false }
     }
 

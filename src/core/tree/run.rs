@@ -1,7 +1,7 @@
 //! Runs of creates below one parent.
 //!
 //! Siblings are usually created consecutively. During such a run, the parent's stat stays out of the digest, and its ancestors do not count
-//! the new nodes. [`TreeState::settle`] completes both, once for the whole run. It must precede any other change and any use of the digest
+//! the new nodes. [`TreeState::settle_creates`] completes both, once for the whole run. It must precede any other change and any use of the digest
 //! or the subtree totals.
 
 use super::TreeState;
@@ -56,20 +56,23 @@ impl TreeState {
         self.create_run.unsettled.get_or_insert_default();
     }
 
-    /// Brings the digest and the subtree totals up to date.
+    /// Counts the nodes of the run in the parent's stat item and in the subtree totals.
     #[inline]
-    pub(crate) fn settle(&mut self) {
+    pub(super) fn settle_creates(&mut self) {
         if let Some(created) = self.create_run.unsettled.take() {
             self.settle_run(created);
         }
     }
 
     fn settle_run(&mut self, created: SubtreeTotals) {
-        let (path, number) = (std::mem::take(&mut self.create_run.path), self.create_run.number);
+        let number = self.create_run.number;
         let (heap, root) = self.parts();
         root.nodes.count_above(heap, number, created);
-        let parent = root.nodes.numbered(heap.mem(), number);
-        self.create_run.item = self.after_stat_change(parent, HashedPath::of(&path));
-        self.create_run.path = path;
+        if self.digest().is_some() {
+            let parent = self.numbered(number);
+            let item = parent.stat_item(HashedPath::of(&self.create_run.path), parent.extra().as_ref());
+            self.create_run.item = item;
+            self.digest_with(|all| all.wrapping_add(item));
+        }
     }
 }

@@ -351,13 +351,18 @@ impl<'a> NodeRef<'a> {
     /// Returns the stat's contribution to the digest. `extra` must be this node's record.
     #[inline]
     pub(super) fn stat_item(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> u128 {
-        digest::stat_item(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
+        self.unhashed_stat(path, extra).hash()
     }
 
-    /// Returns the data's contribution to the digest. It is 0 for quota stats nodes, which the server updates in place.
+    #[inline(always)]
+    pub(super) fn unhashed_stat(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> digest::StatItem {
+        digest::StatItem::new(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
+    }
+
+    /// Returns the data's contribution to the digest.
     #[inline]
     pub(super) fn data_item(&self, path: HashedPath<'_>) -> u128 {
-        if quota::is_stats(path.path) { 0 } else { digest::data_item(path.hash, self.data()) }
+        digest::data_item(path, self.data())
     }
 }
 

@@ -242,6 +242,7 @@ impl SnapshotLoader {
         if !self.state.acls.all_used() {
             return Err("ACL is not used by any node");
         }
+        self.state.settle();
         let sessions = self.state.sessions().fold(0u128, |sum, (id, session)| sum.wrapping_add(digest::session_item(id, &session)));
         self.state.digest_with(|sum| sum.wrapping_add(sessions));
         if zxid <= self.until && self.state.digest().is_some_and(|sum| end.digest.is_some_and(|written| written != sum)) {
