@@ -10,6 +10,7 @@
 //! The rings never grow or block: the producer keeps whatever does not fit.
 
 use crate::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
+use falconer_wire::prefetch;
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex};
@@ -25,6 +26,8 @@ const ALIGN: usize = 8;
 const LARGE_BYTES_MAX: usize = 64 << 20;
 /// The producer does not wrap early before this offset.
 const WARM_BYTES: usize = if cfg!(test) { 32 } else { 128 << 10 };
+/// Room for about 32 small writes.
+const PEEK_PREFETCH_BYTES: u64 = 8 << 10;
 
 // ---- sleeping
 
@@ -289,6 +292,10 @@ impl ByteConsumer {
     /// Passes up to `max` upcoming records to `see` without consuming them. Skips large records.
     pub fn peek(&self, max: usize, mut see: impl FnMut(&[u8])) {
         let (mut position, written) = (self.read, self.ring.written.0.load(Ordering::Acquire));
+        // Each record's length leads to the next, so without this their cache misses would not overlap.
+        for ahead in (position..written.min(position + PEEK_PREFETCH_BYTES)).step_by(prefetch::LINE_BYTES) {
+            prefetch::line(self.ring.words.0.as_ptr().cast::<u8>().wrapping_add(ahead as usize & (self.ring.capacity - 1)));
+        }
         for _ in 0..max {
             if position == written {
                 return;
