@@ -52,6 +52,8 @@ pub struct CoreThreadArgs {
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
     pub has_apply_stage: bool,
+    /// On the pipeline core, see `ThreadPlacement::log_worker_cpus`. Empty on the others.
+    pub log_worker_cpus: Vec<usize>,
 }
 
 /// A thread that runs a core's loop.
@@ -122,13 +124,18 @@ fn run(args: CoreThreadArgs) {
 
 fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let (server, core) = (args.links.server.clone(), args.links.core);
-    let ring = IoRing::new(args.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
+    let mut ring = IoRing::new(args.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
     if let busy_poll_us @ 1.. = args.config.tuning.napi_busy_poll_us
         && let Err(error) = ring.enable_napi(busy_poll_us)
         && core == 0
     {
         tracing::warn!(%error, "tuning.napi_busy_poll_us has no effect: it needs io_uring on Linux 6.9 or newer");
+    }
+    if !args.log_worker_cpus.is_empty()
+        && let Err(error) = ring.set_worker_cpus(&args.log_worker_cpus)
+    {
+        tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; the pipeline submits all log writes itself");
     }
     let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, has_apply_stage, .. } = args;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);

@@ -75,6 +75,14 @@ impl ThreadPlacement {
         &self.cores
     }
 
+    /// Returns those of the `allowed` CPUs on which a worker can submit log writes without delaying a serial stage. There are none without
+    /// an apply stage.
+    pub(crate) fn log_worker_cpus(&self, mut allowed: Vec<usize>) -> Vec<usize> {
+        let pipeline = self.cores[if self.dedicated() { self.shards } else { 0 }];
+        allowed.retain(|cpu| self.apply.is_some_and(|apply| ![pipeline, apply].contains(&Some(*cpu))));
+        allowed
+    }
+
     /// Returns true if the last thread is dedicated to the pipeline.
     pub fn dedicated(&self) -> bool {
         self.cores.len() > self.shards
@@ -144,6 +152,8 @@ mod tests {
         );
         let crowded = on(2, Some(2), PipelinePlacement::Dedicated);
         assert_eq!((crowded.cores(), crowded.apply), (&[None; 2][..], Some(None)));
+        let workers = [on(8, None, PipelinePlacement::Auto), on(7, None, PipelinePlacement::Auto), crowded];
+        assert_eq!(workers.map(|placement| placement.log_worker_cpus(vec![0, 1, 2, 3])), [vec![2, 3], vec![], vec![0, 1, 2, 3]]);
     }
 
     #[test]

@@ -220,6 +220,22 @@ impl IoRing {
         on!(self, host => host.write(op, target, frame));
     }
 
+    /// Sets the CPUs, at least one, on which the kernel's I/O workers for this thread run.
+    pub(crate) fn set_worker_cpus(&mut self, cpus: &[usize]) -> io::Result<()> {
+        match self {
+            IoRing::Uring(ring) => ring.set_worker_cpus(cpus),
+            IoRing::Epoll(_) => Ok(()),
+        }
+    }
+
+    /// Like [`IoRing::write`], but after [`IoRing::set_worker_cpus`] a worker passes the write to the device, which saves this thread's time.
+    pub(crate) fn write_on_worker(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
+        match self {
+            IoRing::Uring(ring) => ring.write_on_worker(op, target, frame),
+            IoRing::Epoll(ring) => ring.write(op, target, frame),
+        }
+    }
+
     /// Wakes another core's ring out of its wait, or makes its next wait return at once.
     pub fn wake(&mut self, other: RawFd) {
         on!(self, host => host.wake(other));

@@ -285,6 +285,7 @@ impl RunningServer {
                 progress: progress.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply.is_some(),
+                log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus(sys::allowed_cpus()) } else { Vec::new() },
             };
             cores.push(spawn(args, placements.cores()[core])?);
         }

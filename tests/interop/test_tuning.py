@@ -53,6 +53,25 @@ def run_ns(server, thread):
     return next(int((task / "schedstat").read_text().split()[0]) for task in tasks if (task / "comm").read_text().strip() == thread)
 
 
+def test_racing_writes_are_validated_against_the_current_tree(make_server):
+    """Each shard looks nodes up in its own view, which lags behind the writes that clients of the other shard make."""
+    server = make_server(BASE | STAGES).start()
+    clients = [connect(server.hosts) for _ in range(4)]
+    for number in range(200):
+        clients[0].create(f"/{number}")
+    writes = (
+        lambda client, path: client.set_async(path, VALUE, version=0),
+        lambda client, path: client.create_async(f"{path}/child"),
+        lambda client, path: client.delete_async(f"{path}/child"),
+    )
+    for write in writes:
+        races = [[write(client, f"/{number}") for client in clients] for number in range(200)]
+        assert all(result.wait(30) for race in races for result in race)
+        assert [sum(result.successful() for result in race) for race in races] == [1] * 200
+    for client in clients:
+        close(client)
+
+
 @pytest.mark.parametrize("settings", [STAGES, APPLY, BATCHING, POLLING], ids=["stages", "apply", "batching", "polling"])
 def test_dependent_writes_succeed_and_survive_a_kill(make_server, settings):
     server = make_server(BASE | settings).start()

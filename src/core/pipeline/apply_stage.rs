@@ -121,6 +121,11 @@ impl Pipeline {
         self.apply_stage.config = Some(config);
     }
 
+    /// Returns whether the load is high enough that committed batches go to the apply stage.
+    pub fn is_using_apply_stage(&self) -> bool {
+        self.apply_stage.phase == Phase::Streaming
+    }
+
     /// Sends the next committed batch to the stage. Returns false if the caller must apply or queue it.
     pub(super) fn try_stage(&mut self, batch: &Arc<Batch>, times: Option<BatchTimes>) -> bool {
         let Some(config) = self.apply_stage.config else { return false };

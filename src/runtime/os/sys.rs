@@ -67,8 +67,7 @@ pub(crate) fn allow_huge_pages() -> bool {
 
 /// Returns the CPUs that this process may run on, in order, regardless of the calling thread's pinning. Empty on failure.
 pub fn allowed_cpus() -> Vec<usize> {
-    // SAFETY: the set is an array of integers, so all zeros is valid.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    let mut set = cpu_set(&[]);
     // SAFETY: the kernel writes at most the given size.
     let failed = unsafe { libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set) } != 0;
     if failed {
@@ -76,6 +75,15 @@ pub fn allowed_cpus() -> Vec<usize> {
     }
     // SAFETY: the index is below the size of the set.
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
+}
+
+/// Returns the set of these CPUs in the kernel's format.
+pub(crate) fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
+    // SAFETY: the set is an array of integers, so all zeros is valid.
+    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    // SAFETY: the index is below the size of the set.
+    cpus.iter().filter(|cpu| **cpu < libc::CPU_SETSIZE as usize).for_each(|cpu| unsafe { libc::CPU_SET(*cpu, &mut set) });
+    set
 }
 
 /// Restricts the calling thread to these CPUs.

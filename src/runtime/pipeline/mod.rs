@@ -36,6 +36,9 @@ use std::time::Duration;
 
 /// Retry interval while a ring is full.
 const RETRY_MS: u64 = 1;
+/// While the apply stage runs, the sequencer is the busiest thread, and leaves the submission of log writes from this size to a worker.
+const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
+
 /// The pipeline's ends of the rings to and from each core, and its handles to other threads.
 pub struct PipelineChannels {
     pub server: Arc<ServerShared>,
@@ -201,7 +204,9 @@ impl PipelineDriver {
     }
 
     fn write(&mut self, ring: &mut IoRing, op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer) {
+        let is_worth_a_worker = self.pipeline.is_using_apply_stage() && frame.byte_count() >= WORKER_WRITE_BYTES_MIN;
         match self.segment(slot) {
+            Ok(file) if is_worth_a_worker => ring.write_on_worker(op.0, WriteTarget { file, offset, dsync: true }, frame),
             Ok(file) => ring.write(op.0, WriteTarget { file, offset, dsync: true }, frame),
             Err(errno) => self.on_written(op, Err(errno), self.server.now()),
         }

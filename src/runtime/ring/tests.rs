@@ -1,6 +1,7 @@
 //! Tests of the ring against the kernel: an echo server on loopback, buffer exhaustion, cancellation, wake-ups and log writes.
 
 use super::*;
+use crate::os::sys;
 use falconer_wire::aligned::AlignedBuf;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -29,6 +30,7 @@ on_each_host! {
     a_shutdown_ends_receive_and_send
     an_idle_ring_sleeps_until_the_bell_or_another_ring_wakes_it
     log_writes_end_once_all_bytes_are_written
+    a_log_worker_does_not_inherit_the_pinning_of_its_ring
     a_failed_log_write_carries_its_errno
 }
 
@@ -211,6 +213,34 @@ fn log_writes_end_once_all_bytes_are_written(host: IoBackend) {
     let mut back = vec![0; 16384];
     file.read_exact_at(&mut back, 0).unwrap();
     assert!(back[..8192].iter().all(|b| *b == b'a') && back[8192..].iter().all(|b| *b == b'b'));
+}
+
+fn a_log_worker_does_not_inherit_the_pinning_of_its_ring(host: IoBackend) {
+    let cpus = sys::allowed_cpus();
+    let (own, other) = (cpus[0], cpus[cpus.len() - 1]);
+    let write = move || {
+        sys::stay_on(&[own]).unwrap();
+        let (mut ring, file) = (ring(host, 4, 1024), tempfile::tempfile().unwrap());
+        ring.set_worker_cpus(&[other]).unwrap();
+        let target = WriteTarget { file: file.as_raw_fd(), offset: 0, dsync: true };
+        ring.write_on_worker(1, target, LogWriteBuffer::Block(Arc::new(AlignedBuf::with_capacity(4096))));
+        let written = std::iter::repeat_with(|| {
+            ring.enter(Some(WAIT)).unwrap();
+            ring.reap(&mut Vec::new()).unwrap();
+            ring.next_written()
+        });
+        assert_eq!(written.flatten().next(), Some(WriteCompletion { op: 1, errno: 0 }));
+        if host == IoBackend::Uring {
+            let own_id = std::fs::read_link("/proc/thread-self").unwrap();
+            let name = format!("Name:\tiou-wrk-{}\n", own_id.file_name().unwrap().display());
+            let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+            let mut statuses = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+            let worker = statuses.find(|status| status.starts_with(&name)).expect("the ring has a worker");
+            assert!(worker.contains(&format!("Cpus_allowed_list:\t{other}\n")), "{worker}");
+        }
+    };
+    // The test's own thread may be the main thread, whose CPUs other tests read.
+    std::thread::spawn(write).join().unwrap();
 }
 
 fn a_failed_log_write_carries_its_errno(host: IoBackend) {

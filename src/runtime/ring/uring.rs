@@ -8,7 +8,7 @@ mod registered;
 mod vectored;
 
 use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteCompletion, WriteTarget};
-use crate::os::sys::Waker;
+use crate::os::sys::{self, Waker};
 use falconer_core::log::LogWriteBuffer;
 use io_uring::types::{CancelBuilder, Fd, Fixed, Napi, SubmitArgs, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
@@ -67,6 +67,8 @@ pub struct Uring {
     waker: Arc<Waker>,
     waker_count: Box<u64>,
     waker_armed: bool,
+    /// Without this, the kernel's workers would share the CPU that this thread is pinned to.
+    has_worker_cpus: bool,
 }
 
 impl Uring {
@@ -87,6 +89,7 @@ impl Uring {
             waker,
             waker_count: Box::new(0),
             waker_armed: false,
+            has_worker_cpus: false,
         };
         ring.arm_waker();
         Ok(ring)
@@ -168,6 +171,20 @@ impl Uring {
     }
 
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
+        self.write_with_flags(op, target, frame, squeue::Flags::empty());
+    }
+
+    pub(super) fn write_on_worker(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
+        self.write_with_flags(op, target, frame, if self.has_worker_cpus { squeue::Flags::ASYNC } else { squeue::Flags::empty() });
+    }
+
+    pub(super) fn set_worker_cpus(&mut self, cpus: &[usize]) -> io::Result<()> {
+        self.uring.submitter().register_iowq_aff(&sys::cpu_set(cpus))?;
+        self.has_worker_cpus = true;
+        Ok(())
+    }
+
+    fn write_with_flags(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer, flags: squeue::Flags) {
         let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
         let vectors: Vec<libc::iovec> = frame.parts().into_iter().map(vectored::vector).collect();
         // The frame and the vectors are kept in `writes` until the completion, in separate allocations that do not move.
@@ -175,6 +192,7 @@ impl Uring {
             .offset(target.offset)
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
             .build()
+            .flags(flags)
             .user_data(WRITE << 60 | slot as u64);
         self.writes[slot] = Some(UringWrite { op, frame, _vectors: vectors });
         self.push(&entry);
