@@ -1,6 +1,8 @@
 """Servers with the apply stage, polling and the batching windows behave like any other."""
 
+import os
 import pathlib
+import subprocess
 import time
 
 import pytest
@@ -17,6 +19,8 @@ POLLING = {"tuning.poll_us": 200, "tuning.napi_busy_poll_us": 50}
 BASE = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "znode.container.checkIntervalMs": 200}
 # One such value makes a batch large enough for the apply stage.
 VALUE = b"v" * 20_000
+# Runs a command as another user that can still access root's files.
+UNPRIVILEGED = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"]
 
 
 def connect(hosts):
@@ -84,6 +88,20 @@ def test_dependent_writes_succeed_and_survive_a_kill(make_server, settings):
     client = connect(server.start().hosts)
     assert_written(client, "/a", 200)
     close(client)
+
+
+def test_log_writes_do_not_fail_at_the_thread_limit(make_server):
+    # The limit does not apply to root.
+    unprivileged = UNPRIVILEGED if os.getuid() == 0 else []
+    server = make_server(BASE | STAGES, prefix=unprivileged).start()
+    client = connect(server.hosts)
+    # On some file systems every write needs an io_uring worker. This write starts it, and the kernel keeps it.
+    client.create("/small")
+    subprocess.run([*unprivileged, "prlimit", f"--pid={server.pid}", "--nproc=1"], check=True)
+    dependent_writes(client, "/a", 200)
+    assert_written(client, "/a", 200)
+    close(client)
+    assert "cannot write the log" not in server.log()
 
 
 def test_containers_are_reaped_while_the_stage_is_busy(make_server):

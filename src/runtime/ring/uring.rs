@@ -46,6 +46,8 @@ struct UringSend {
 
 struct UringWrite {
     op: u64,
+    target: WriteTarget,
+    is_on_worker: bool,
     /// Keeps the bytes alive for the kernel.
     frame: LogWriteBuffer,
     _vectors: Vec<libc::iovec>,
@@ -61,14 +63,16 @@ pub struct Uring {
     sends_in_flight: usize,
     writes: [Option<UringWrite>; WRITES_MAX],
     written: Vec<WriteCompletion>,
+    /// Writes that the kernel cancelled because it could not start a worker. They are resubmitted without one.
+    writes_without_worker: Vec<UringWrite>,
     /// Slots whose send was partial and must be resubmitted.
     short_sends: Vec<u32>,
     vectored: VectoredOps,
     waker: Arc<Waker>,
     waker_count: Box<u64>,
     waker_armed: bool,
-    /// Without this, the kernel's workers would share the CPU that this thread is pinned to.
-    has_worker_cpus: bool,
+    /// False until workers have their own CPUs, and after the kernel has failed to start one.
+    may_use_workers: bool,
 }
 
 impl Uring {
@@ -83,13 +87,14 @@ impl Uring {
             sends: Vec::new(),
             sends_in_flight: 0,
             writes: [const { None }; WRITES_MAX],
+            writes_without_worker: Vec::new(),
             written: Vec::new(),
             short_sends: Vec::new(),
             vectored: VectoredOps::default(),
             waker,
             waker_count: Box::new(0),
             waker_armed: false,
-            has_worker_cpus: false,
+            may_use_workers: false,
         };
         ring.arm_waker();
         Ok(ring)
@@ -171,20 +176,20 @@ impl Uring {
     }
 
     pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
-        self.write_with_flags(op, target, frame, squeue::Flags::empty());
+        self.push_write(op, target, frame, false);
     }
 
     pub(super) fn write_on_worker(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
-        self.write_with_flags(op, target, frame, if self.has_worker_cpus { squeue::Flags::ASYNC } else { squeue::Flags::empty() });
+        self.push_write(op, target, frame, self.may_use_workers);
     }
 
     pub(super) fn set_worker_cpus(&mut self, cpus: &[usize]) -> io::Result<()> {
         self.uring.submitter().register_iowq_aff(&sys::cpu_set(cpus))?;
-        self.has_worker_cpus = true;
+        self.may_use_workers = true;
         Ok(())
     }
 
-    fn write_with_flags(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer, flags: squeue::Flags) {
+    fn push_write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer, is_on_worker: bool) {
         let slot = self.writes.iter().position(Option::is_none).expect("at most WRITES_MAX log writes in flight");
         let vectors: Vec<libc::iovec> = frame.parts().into_iter().map(vectored::vector).collect();
         // The frame and the vectors are kept in `writes` until the completion, in separate allocations that do not move.
@@ -192,9 +197,9 @@ impl Uring {
             .offset(target.offset)
             .rw_flags(if target.dsync { libc::RWF_DSYNC } else { 0 })
             .build()
-            .flags(flags)
+            .flags(if is_on_worker { squeue::Flags::ASYNC } else { squeue::Flags::empty() })
             .user_data(WRITE << 60 | slot as u64);
-        self.writes[slot] = Some(UringWrite { op, frame, _vectors: vectors });
+        self.writes[slot] = Some(UringWrite { op, target, is_on_worker, frame, _vectors: vectors });
         self.push(&entry);
     }
 
@@ -290,6 +295,14 @@ impl Uring {
         for slot in std::mem::take(&mut self.short_sends) {
             self.push_send(slot as usize);
         }
+        while let Some(UringWrite { op, target, frame, .. }) = self.writes_without_worker.pop() {
+            if std::mem::take(&mut self.may_use_workers) {
+                tracing::warn!(
+                    "cannot start an io_uring worker; check the limit on threads. The pipeline now submits all log writes itself"
+                );
+            }
+            self.write(op, target, frame);
+        }
         self.continue_link_sends();
         self.arm_waker();
         count
@@ -358,8 +371,12 @@ impl Uring {
     }
 
     fn on_written(&mut self, slot: usize, result: i32) {
-        let UringWrite { op, frame, .. } = self.writes[slot].take().expect("a write in flight");
-        self.written.push(WriteCompletion::new(op, &frame, usize::try_from(result).map_err(|_| -result)));
+        let write = self.writes[slot].take().expect("a write in flight");
+        if write.is_on_worker && result == -libc::ECANCELED {
+            self.writes_without_worker.push(write);
+        } else {
+            self.written.push(WriteCompletion::new(write.op, &write.frame, usize::try_from(result).map_err(|_| -result)));
+        }
     }
 
     fn holds_kernel_buffers(&self) -> bool {
