@@ -10,6 +10,7 @@ import dataclasses
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import statistics
@@ -251,8 +252,10 @@ def print_rows(rows: Sequence[Row]) -> None:
 def print_threads(runs: Sequence[tuple[str, str, list[Report]]]) -> None:
     times: dict[tuple[str, str], dict[str, list[float]]] = {}
     for title, name, threads in runs:
-        for thread in {thread["name"] for thread in threads}:
-            total = sum(other["cpu_us_per_op"] for other in threads if other["name"] == thread)
+        # The name of an io_uring worker ends in a thread id, which differs between rounds.
+        costs = [(re.sub(r"^(iou-wrk)-\d+$", r"\1", thread["name"]), thread["cpu_us_per_op"]) for thread in threads]
+        for thread in {thread for thread, _ in costs}:
+            total = sum(us for other, us in costs if other == thread)
             times.setdefault((title, name), {}).setdefault(thread, []).append(total)
     lines = []
     for (title, name), by_thread in times.items():
