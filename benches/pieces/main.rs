@@ -17,12 +17,13 @@ type Work = Box<dyn FnMut() -> usize>;
 /// Prepares a benchmark. This is not measured.
 type SetUp = fn() -> Work;
 
-const PIECES: [(&str, SetUp); 17] = [
+const PIECES: [(&str, SetUp); 18] = [
     ("codec/decode-100-requests", wires::decode_requests),
     ("codec/encode-100-replies", wires::encode_replies),
     ("tree/read-100", trees::read),
     ("tree/apply-100-sets", trees::apply_sets),
     ("tree/apply-100-creates-and-deletes", trees::apply_creates_and_deletes),
+    ("tree/apply-multi-of-1000", trees::apply_multi),
     ("prepare/100-sets", trees::prepare_sets),
     ("prepare/100-sequential-creates", trees::prepare_creates),
     ("commit-ring/64-batches-2-shards", wires::commit_ring_turns),

@@ -51,7 +51,10 @@ impl TreeFixture {
     }
 
     fn push(&mut self, change: Change<'_>) {
-        let op = Op::Change(change);
+        self.push_op(Op::Change(change));
+    }
+
+    fn push_op(&mut self, op: Op<'_>) {
         let txn = Txn { zxid: self.zxid.next(), time_ms: 1, session: SESSION, origin: Origin::default(), op };
         if self.builder.count() == 512 || self.builder.push(&txn).is_err() {
             self.apply();
@@ -110,6 +113,24 @@ pub fn apply_creates_and_deletes() -> Work {
         creates += (paths.len() / DIRECTORIES) as u32;
         paths.iter().for_each(|path| grown.push(Change::Delete { path, path_hash: path::hash(path) }));
         grown.apply();
+        grown.state.node_count()
+    })
+}
+
+/// Applies one multi that creates 500 nodes and deletes them again.
+pub fn apply_multi() -> Work {
+    let mut grown = TreeFixture::new();
+    let paths: Vec<String> = (0..500).map(|i| format!("/tenant-0/more-{i}")).collect();
+    let mut parent_creates = (NODES / DIRECTORIES) as u32;
+    Box::new(move || {
+        let creates = paths.iter().map(|path| {
+            parent_creates += 1;
+            Change::Create { path, path_hash: path::hash(path), data: None, acl: None, owner: 0, parent_creates, with_stat: false }
+        });
+        let deletes = paths.iter().map(|path| Change::Delete { path, path_hash: path::hash(path) });
+        grown.push_op(Op::Multi(creates.chain(deletes).collect()));
+        grown.apply();
+        assert_eq!(grown.state.skipped_changes(), 0);
         grown.state.node_count()
     })
 }

@@ -8,7 +8,8 @@ use super::prefetch::{ChangePrefetcher, path_of};
 use super::view::MEMBERSHIP_VERSION;
 use super::{TreeState, path};
 use falconer_wire::txn::ArchivedChange;
-use std::collections::{BTreeMap, BTreeSet};
+use hashbrown::HashTable;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 /// The fields of a node that preconditions read.
@@ -19,10 +20,18 @@ struct NodeShape {
     children: u32,
 }
 
+struct ChangedNode<'t> {
+    path: &'t str,
+    /// `None` if the node is deleted.
+    shape: Option<NodeShape>,
+}
+
 struct MultiCheck<'s, 't> {
     state: &'s TreeState,
-    /// The nodes that earlier changes created or deleted (`None`), and their parents.
-    changed: BTreeMap<&'t str, Option<NodeShape>>,
+    /// The nodes that earlier changes created or deleted, and their parents, by the tree's keyed path hash.
+    changed: HashTable<ChangedNode<'t>>,
+    /// The paths in `changed`, in order. Sorting is expensive, so it starts only when a subtree is deleted.
+    sorted: Option<BTreeSet<&'t str>>,
     /// The roots of deleted subtrees. Below them, only the nodes in `changed` exist.
     cleared: BTreeSet<&'t str>,
 }
@@ -34,7 +43,8 @@ impl TreeState {
         if changes.len() < 2 {
             return Ok(());
         }
-        let mut check = MultiCheck { state: self, changed: BTreeMap::new(), cleared: BTreeSet::new() };
+        let mut check =
+            MultiCheck { state: self, changed: HashTable::with_capacity(changes.len()), sorted: None, cleared: BTreeSet::new() };
         let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
         changes.iter().try_for_each(|change| {
             ahead.step(self);
@@ -60,8 +70,8 @@ impl<'t> MultiCheck<'_, 't> {
 
     fn node(&self, path: &str) -> ApplyResult<NodeShape> {
         let mut ancestors = std::iter::successors(Some(path), |&path| path::parent(path));
-        let found = match self.changed.get(path) {
-            Some(changed) => *changed,
+        let found = match self.changed.find(self.state.root.nodes.key(path), |changed| changed.path == path) {
+            Some(changed) => changed.shape,
             None if !self.cleared.is_empty() && ancestors.any(|ancestor| self.cleared.contains(ancestor)) => None,
             None => self.state.find(path).map(|node| {
                 let extra = node.extra().unwrap_or_default();
@@ -69,6 +79,14 @@ impl<'t> MultiCheck<'_, 't> {
             }),
         };
         found.ok_or("node does not exist")
+    }
+
+    fn set(&mut self, path: &'t str, shape: Option<NodeShape>) {
+        let nodes = self.state.root.nodes;
+        self.changed.entry(nodes.key(path), |other| other.path == path, |other| nodes.key(other.path)).insert(ChangedNode { path, shape });
+        if let Some(sorted) = &mut self.sorted {
+            sorted.insert(path);
+        }
     }
 
     fn create(&mut self, path: &'t str, owner: i64, creates: u32) -> ApplyResult<()> {
@@ -81,8 +99,8 @@ impl<'t> MultiCheck<'_, 't> {
             () if session.is_some_and(|id| self.state.session(id).is_none()) => return Err("session does not exist"),
             () => {}
         }
-        self.changed.insert(parent_path, Some(NodeShape { creates, children: parent.children + 1, ..parent }));
-        self.changed.insert(path, Some(NodeShape { is_ephemeral: session.is_some(), creates: 0, children: 0 }));
+        self.set(parent_path, Some(NodeShape { creates, children: parent.children + 1, ..parent }));
+        self.set(path, Some(NodeShape { is_ephemeral: session.is_some(), creates: 0, children: 0 }));
         Ok(())
     }
 
@@ -91,16 +109,19 @@ impl<'t> MultiCheck<'_, 't> {
         let parent_path = path::parent(path).filter(|_| !path::is_special(path)).ok_or("system node cannot be deleted")?;
         let parent = self.node(parent_path)?;
         let children = parent.children.checked_sub(1).ok_or("parent has no children")?;
-        self.changed.insert(parent_path, Some(NodeShape { children, ..parent }));
-        self.changed.insert(path, None);
+        self.set(parent_path, Some(NodeShape { children, ..parent }));
+        self.set(path, None);
         Ok(())
     }
 
     fn clear_below(&mut self, top: &'t str) {
         // '0' follows '/'.
         let (from, to) = (format!("{top}/"), format!("{top}0"));
-        while let Some((&below, _)) = self.changed.range::<str, _>((Bound::Included(&*from), Bound::Excluded(&*to))).next() {
-            self.changed.remove(below);
+        let sorted = self.sorted.get_or_insert_with(|| self.changed.iter().map(|changed| changed.path).collect());
+        while let Some(&below) = sorted.range::<str, _>((Bound::Included(&*from), Bound::Excluded(&*to))).next() {
+            sorted.remove(below);
+            let key = self.state.root.nodes.key(below);
+            self.changed.find_entry(key, |changed| changed.path == below).ok().expect("both collections hold the same paths").remove();
         }
         self.cleared.insert(top);
     }
@@ -138,6 +159,16 @@ mod tests {
             8 => OwnedChange::SetData { path, data: None, version: 1 },
             _ => OwnedChange::SetAcl { path, acl: 1, aversion: 1 },
         }
+    }
+
+    #[test]
+    fn each_subtree_delete_hides_the_nodes_created_earlier_in_the_multi() {
+        let create = |path: &str, parent_creates| OwnedChange::Create { path: path.into(), data: None, acl: 0, owner: 0, parent_creates };
+        let mut state = TreeState::new(true);
+        let first = state.find("/").unwrap().creates() + 1;
+        let round = |creates| [create("/a", creates), create("/a/b", 1), OwnedChange::DeleteTree { path: "/a".into() }];
+        assert!(!apply(&mut state, &OwnedOp::Multi((first..first + 3).flat_map(round).collect())));
+        assert!(state.find("/a").is_none());
     }
 
     /// The oracle is a second tree that applies the same changes one at a time.
