@@ -2,8 +2,8 @@
 //! after one minute.
 
 use super::SimArgs;
-use falconer::sim::plan::SimPlan;
-use falconer::sim::regressions::Regression;
+use falconer_sim::plan::SimPlan;
+use falconer_sim::regressions::Regression;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -6,11 +6,11 @@ mod mutants;
 mod shrink;
 
 use clap::Parser;
-use falconer::marks;
-use falconer::sim::plan::SimPlan;
-use falconer::sim::regressions::{self, Regression};
-use falconer::sim::scenario::{STORIES, Scenario};
-use falconer::sim::world;
+use falconer_sim::plan::SimPlan;
+use falconer_sim::regressions::{self, Regression};
+use falconer_sim::scenario::{STORIES, Scenario};
+use falconer_sim::world;
+use falconer_wire::marks;
 use std::collections::BTreeMap;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};

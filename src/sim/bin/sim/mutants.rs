@@ -1,9 +1,9 @@
 //! Mutation testing: for each known bug, reports whether and after how many seeds it is detected. A saved plan must pass without the bug.
 
 use super::{SimArgs, fail};
-use falconer::marks;
-use falconer::sim::mutants::{MUTANTS, NOTICED_BY};
-use falconer::sim::regressions::{self, Regression};
+use falconer_sim::mutants::{MUTANTS, NOTICED_BY};
+use falconer_sim::regressions::{self, Regression};
+use falconer_wire::marks;
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
