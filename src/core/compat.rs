@@ -6,6 +6,7 @@ use crate::conn_id::ConnId;
 use crate::pipeline::{Pipeline, ShardMessage};
 use crate::prepare::overlay::Overlay;
 use crate::prepare::quota::QuotaEnforcer;
+use crate::sequencer::deadlines::SessionHolder;
 use crate::sequencer::{Sequencer, SequencerStats};
 use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
@@ -66,4 +67,11 @@ renamed! {
     Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
     Zab::obstacle(self: &Self) -> Option<String> => no_leader_reason;
     Zab::standing(self: &Self) -> RoleStatus => role_status;
+}
+
+impl SessionHolder {
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `Unassigned`")]
+    #[allow(non_upper_case_globals)]
+    pub const Nobody: SessionHolder = SessionHolder::Unassigned;
 }

@@ -8,7 +8,7 @@ use crate::links::PeerConnector;
 use crate::mesh::{ByteConsumer, SlotConsumer};
 use crate::os::files::{FileDisk, FilesError};
 use crate::peers::PeerLinkDriver;
-use crate::ring::{IoRing, ReceivedBuffer};
+use crate::ring::{IoRing, ReceivedBuffer, Uring};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use std::path::PathBuf;
 
@@ -25,6 +25,7 @@ falconer_core::renamed! {
     PeerLinkDriver::has_news(self: &Self) -> bool => has_pending;
     SaslConfig::has_somebody(self: &Self) -> bool => has_users;
     ServerStats::why_not_ready(self: &Self) -> Option<String> => not_ready_reason;
+    Uring::give_back(self: &mut Self, data: ReceivedBuffer) => recycle;
 }
 
 impl<T: Send + Sync> CommitReader<T> {
