@@ -17,8 +17,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// Space-separated list of all modules that emit log events. `CRATE::*` stands for any module of a crate.
-const MODULES: &str = env!("FALCONER_MODULES");
+/// The modules that a filter can name, one per line. A line is never removed: when a module moves, [`TARGETS`] maps its old name.
+const MODULES: &str = include_str!("log_modules.txt");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
 const LEADING_DIRECTIVES: &str = "glommio=error";
 /// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered out.
@@ -172,9 +172,10 @@ fn check(directive: &str) -> Result<(), String> {
         return Err(format!("unknown log level {level:?}: expected {}, or {EXAMPLE}", LEVELS.join(", ")));
     }
     match module.filter(|module| *module != "falconer" && !translate(module).iter().any(|target| is_known_module(target))) {
-        Some(module) => {
-            Err(format!("unknown log module {module:?}: expected {EXAMPLE}, with a prefix of one of {}", MODULES.replace(' ', ", ")))
-        }
+        Some(module) => Err(format!(
+            "unknown log module {module:?}: expected {EXAMPLE}, with a prefix of one of {}",
+            MODULES.trim().replace('\n', ", ")
+        )),
         None => Ok(()),
     }
 }
@@ -182,7 +183,7 @@ fn check(directive: &str) -> Result<(), String> {
 /// Returns true if the module or one of its submodules emits log events.
 fn is_known_module(module: &str) -> bool {
     let contains = |outer: &str, inner: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
-    MODULES.split(' ').any(|known| contains(module, known) || known.strip_suffix("::*").is_some_and(|name| contains(name, module)))
+    MODULES.lines().any(|known| contains(module, known))
 }
 
 /// Rewrites a directive for a `falconer::` path into directives for the targets that its events have. Leaves others unchanged.
@@ -199,8 +200,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_module_filter_of_release_0_1_0_is_accepted() {
-        for module in include_str!("../../tests/releases/0.1.0/log-modules.txt").lines() {
+    fn every_module_filter_of_a_release_is_accepted() {
+        let releases =
+            [include_str!("../../tests/releases/0.1.0/log-modules.txt"), include_str!("../../tests/releases/0.2.0/log-modules.txt")];
+        for module in releases.into_iter().flat_map(str::lines) {
             assert!(filter(&format!("{module}=debug")).is_ok(), "{module}");
         }
     }
