@@ -11,7 +11,7 @@ use super::{EVENTS_MAX, IoEvent, ReceivedBuffer, SocketToken, WRITES_MAX, WriteC
 use crate::os::sys::{self, Waker};
 use falconer_core::log::LogWriteBuffer;
 use io_uring::types::{CancelBuilder, Fd, Fixed, Napi, SubmitArgs, Timespec};
-use io_uring::{IoUring, cqueue, opcode, squeue};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 use provided::ProvidedBuffers;
 use registered::RegisteredSockets;
 use std::io;
@@ -259,13 +259,21 @@ impl Uring {
             }
             Some(wait) => {
                 let timeout = Timespec::from(wait);
-                self.uring.submitter().submit_with_args(completions, &SubmitArgs::new().timespec(&timeout))
+                let flags = self.wait_flags();
+                self.uring.submitter().submit_with_args_and_flags(completions, &SubmitArgs::new().timespec(&timeout), flags)
             }
         };
         match result {
             Err(error) if !matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN)) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// The kernel counts a wait as I/O wait while any operation is pending, which a receive always is. Only a wait for the log is one, and
+    /// the CPU frequency governor should see it as such.
+    fn wait_flags(&self) -> EnterFlags {
+        let is_writing = self.writes.iter().any(Option::is_some);
+        if !is_writing && self.uring.params().is_feature_no_iowait() { EnterFlags::NO_IOWAIT } else { EnterFlags::empty() }
     }
 
     /// Collects completions. The kernel may have deferred more task work than one enter delivers, so this re-enters without waiting while
