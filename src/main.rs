@@ -48,7 +48,7 @@ fn serve(arguments: &Serve) -> ExitCode {
     };
     if arguments.settings.check {
         loaded.warnings.iter().for_each(|warning| logging::print_line(format_args!("{warning}")));
-        return cli::print(loaded.config.to_toml(), Exit::Clean).into();
+        return cli::print(Serve::describe(&loaded.config), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
         logging::print_line(format_args!("{error}"));

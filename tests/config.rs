@@ -443,7 +443,7 @@ fn toml_sections_and_types() {
     let config = load_text("falconer.toml", text).unwrap().config;
     assert_eq!(config.client_address().to_string(), "[::1]:2182");
     assert_eq!((config.threads.pinning, config.threads.pipeline), (Pinning::Cpus(vec![0, 2, 3]), PipelinePlacement::Dedicated));
-    assert_eq!((config.threads.shards, config.session.timeout_ms_max), (Some(2), 10_000));
+    assert_eq!((config.threads.shards, config.session.timeout_ms_max), (None, 10_000));
     // A section header identifies TOML regardless of the file extension.
     assert_eq!(load_text("falconer.conf", "# x\n  [client]\nport = 2182\n").unwrap().config.client.port, 2182);
 }

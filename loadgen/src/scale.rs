@@ -30,12 +30,14 @@ const STAGES: [(Stage, &str); 4] =
     [(Stage::Shards, "shards"), (Stage::Pipeline, "pipeline"), (Stage::Apply, "apply"), (Stage::Background, "background")];
 
 impl Stage {
-    /// Event loops are named `core-N`, possibly with a suffix. The pipeline's follows those of the shards.
+    /// Release 0.2.0 names its event loops `core-N`, possibly with a suffix, and the pipeline's follows those of the shards.
     fn of(thread: &str, shards: u32) -> Stage {
         match thread.strip_prefix("core-").and_then(|rest| rest.split('-').next()?.parse::<u32>().ok()) {
             Some(core) if core < shards => Stage::Shards,
             Some(_) => Stage::Pipeline,
-            None if thread == "tree" => Stage::Apply,
+            None if thread.starts_with("shard-") => Stage::Shards,
+            None if thread == "pipeline" => Stage::Pipeline,
+            None if thread == "apply" || thread == "tree" => Stage::Apply,
             None => Stage::Background,
         }
     }
@@ -192,8 +194,8 @@ mod tests {
     fn point(shards: u32) -> Point {
         let thread = |name: String, us: f64| ThreadCpu { name, cpu_us_per_op: us, cpu_percent: us * 10.0 };
         let mut threads = vec![thread("snapshots".into(), 9.0)];
-        threads.extend((0..shards).map(|core| thread(format!("core-{core}-{}", core + 1), 4.0 / f64::from(shards) + 0.1)));
-        threads.extend([thread(format!("core-{shards}"), 0.5), thread("tree".into(), 0.3)]);
+        threads.extend((0..shards).map(|core| thread(format!("shard-{core}"), 4.0 / f64::from(shards) + 0.1)));
+        threads.extend([thread("pipeline".into(), 0.5), thread("apply".into(), 0.3)]);
         Point { shards, report: Report { ops_per_s: 1e5, server_threads: threads, server_cpu_percent: Some(140.0), ..Report::default() } }
     }
 

@@ -5,11 +5,12 @@
 
 use crate::Exit;
 use crate::output::print;
+use crate::table::aligned;
 use clap::Args;
 use falconer_runtime::config::Config;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
-use falconer_runtime::{CpuTopology, EPOLL_COST, ThreadPlacement, locked_memory};
+use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::limits::BLOCK_BYTES;
 use hdrhistogram::Histogram;
@@ -92,16 +93,18 @@ fn kernel_file(path: &str) -> Option<String> {
 }
 
 fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
-    let (topology, mut defaults) = (CpuTopology::of_this_machine(), Config::default());
+    let (machine, mut defaults) = (Machine::detect(), Config::default());
     (defaults.data.dir, defaults.data.log_dir) = (data_dir.into(), data_dir.into());
-    let placements = ThreadPlacement::of(&topology, &defaults);
+    let placements = ThreadPlacement::plan(&machine, &defaults);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {
         Ok(()) => good(format!("Linux {release}: io_uring supports everything the server needs on {cores} cores")),
         Err(error) => advice(format!("the server will run on epoll, which {EPOLL_COST}: {error}")),
     }];
-    found.extend([good(format!("processors: {topology}")), good(format!("threads by default: {placements}"))]);
+    found.extend([good(format!("processors: {machine}")), good(format!("threads by default: {placements}"))]);
+    found.extend(aligned(&placements.table(&machine)).into_iter().map(|row| good(format!("  {row}"))));
+    found.extend(placements.check(false).unwrap_or_else(|error| vec![error]).into_iter().map(advice));
     found.push(match locked_memory().soft {
         u64::MAX => good("locked memory: no limit"),
         soft => good(format!("locked memory: {} MiB", soft >> 20)),
@@ -172,13 +175,11 @@ fn check_governor(governor: &str) -> DoctorFinding {
     }
 }
 
+/// The server disables huge pages for itself except while it loads a large snapshot, so `always` cannot stall it.
 fn check_huge_pages(text: &str) -> DoctorFinding {
-    let chosen = text.split(['[', ']']).nth(1).unwrap_or(text);
-    match chosen {
-        "always" => {
-            advice("huge pages: mode `always` can stall allocations: run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`")
-        }
-        other => good(format!("huge pages: {other}")),
+    match text.split(['[', ']']).nth(1).unwrap_or(text) {
+        "never" => good("huge pages: never; with `madvise`, a snapshot of 256 MiB or more loads faster"),
+        mode => good(format!("huge pages: {mode}; the server uses them only to load a large snapshot")),
     }
 }
 
@@ -334,8 +335,7 @@ mod tests {
             (check_governor("performance").verdict, check_governor("powersave").verdict),
             (DoctorVerdict::Good, DoctorVerdict::Advice)
         );
-        assert_eq!(check_huge_pages("[always] madvise never").verdict, DoctorVerdict::Advice);
-        assert_eq!(check_huge_pages("always [madvise] never").verdict, DoctorVerdict::Good);
+        assert_eq!(check_huge_pages("[always] madvise never").verdict, DoctorVerdict::Good);
         assert_eq!((check_backlog(128).verdict, check_backlog(4096).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
         assert_eq!((check_swap(60).verdict, check_swap(1).verdict), (DoctorVerdict::Advice, DoctorVerdict::Good));
         assert_eq!(check_file_system("ext4", "rw,nobarrier").verdict, DoctorVerdict::Bad);

@@ -1,9 +1,11 @@
 //! Arguments of `falconer serve` and their mapping to settings.
 
+use crate::table::aligned;
 use clap::Args;
 use falconer_core::log::superblock::Superblock;
 use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, LoadOptions, LoadedConfig, Password, SettingFlag};
 use falconer_runtime::os::files::ReadOnlyDisk;
+use falconer_runtime::{Machine, ThreadPlacement};
 use std::path::{Path, PathBuf};
 
 /// Arguments of `falconer serve`.
@@ -42,10 +44,10 @@ pub struct ServeFlags {
     /// Bootstrap a new ensemble once a majority is up. Use it only on the first start, with an empty data directory.
     #[arg(long)]
     pub new: bool,
-    /// Validate the configuration, print the effective settings and exit.
+    /// Validate the configuration, print the effective settings and the placement of the threads, and exit.
     #[arg(long)]
     pub check: bool,
-    /// Reject unknown keys and invalid values in a zoo.cfg, even where ZooKeeper tolerates them.
+    /// Reject unknown keys and invalid values in a zoo.cfg, even where ZooKeeper tolerates them, and thread settings that cannot be honoured.
     #[arg(long)]
     pub strict: bool,
 }
@@ -55,11 +57,23 @@ impl Serve {
     /// member while its data still names peers.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
         let options = LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict, has_peers: false };
-        let loaded = config::load_with(&self.sources(), &options)?;
+        let mut loaded = config::load_with(&self.sources(), &options)?;
         if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) {
-            return config::load_with(&self.sources(), &LoadOptions { has_peers: true, ..options });
+            loaded = config::load_with(&self.sources(), &LoadOptions { has_peers: true, ..options })?;
         }
+        let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config);
+        loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
         Ok(loaded)
+    }
+
+    /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on this machine as comments.
+    #[doc(hidden)]
+    pub fn describe(config: &Config) -> String {
+        let machine = Machine::detect();
+        let placement = ThreadPlacement::plan(&machine, config);
+        let lines =
+            [format!("This machine: {machine}"), format!("Threads: {placement}")].into_iter().chain(aligned(&placement.table(&machine)));
+        lines.fold(config.to_toml() + "\n", |text, line| text + "# " + &line + "\n")
     }
 
     /// Returns the configuration sources: profile, file and flags.

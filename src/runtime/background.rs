@@ -7,6 +7,7 @@ use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
+use crate::placement::APPLY_THREAD;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
@@ -27,8 +28,8 @@ pub struct BackgroundThreads {
 impl BackgroundThreads {
     /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree lane.
     pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>, apply: Option<Option<usize>>) -> std::io::Result<BackgroundThreads> {
-        let cpu = |lane| apply.flatten().filter(|_| lane == TaskLane::Tree);
-        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, cpu(lane), disk.clone(), server.clone()));
+        let apply = |lane| apply.filter(|_| lane == TaskLane::Tree);
+        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, apply(lane), disk.clone(), server.clone()));
         Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], scrubs: spawn_scrubs(server.clone())? })
     }
 
@@ -68,14 +69,15 @@ pub fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mps
 
 fn spawn(
     lane: TaskLane,
-    cpu: Option<usize>,
+    apply: Option<Option<usize>>,
     disk: Arc<FileDisk>,
     server: Arc<ServerShared>,
 ) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
     let (sender, tasks) = mpsc::channel();
-    thread::Builder::new().name(lane.name().into()).spawn(move || {
-        if let Some(Err(error)) = cpu.map(|cpu| sys::stay_on(&[cpu])) {
-            tracing::warn!(thread = lane.name(), %error, "cannot pin thread");
+    let name = if apply.is_some() { APPLY_THREAD } else { lane.name() };
+    thread::Builder::new().name(name.into()).spawn(move || {
+        if let Some(Err(error)) = apply.flatten().map(|cpu| sys::stay_on(&[cpu])) {
+            tracing::warn!(thread = name, %error, "cannot pin thread");
         }
         let mut worker = LaneWorker::new(disk);
         while let Ok(first) = tasks.recv() {

@@ -1,4 +1,4 @@
-//! One core's thread: a glommio executor, used only to name and pin it, or a plain thread where io_uring is unavailable
+//! One core's thread: a glommio executor, used only to start and pin it, or a plain thread where io_uring is unavailable
 //! or the resource plan has nothing to spare for the executor.
 //!
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads the tree; the other cores wait for
@@ -11,6 +11,7 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
 use crate::pipeline::{PipelineChannels, PipelineDriver};
+use crate::placement::thread_name;
 use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadProgress;
 use crate::repair;
@@ -75,9 +76,9 @@ impl CoreThread {
 
 /// Starts the thread, pinned to `cpu` if given.
 pub fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
-    let name = format!("core-{}", args.links.core);
+    let name = thread_name(args.links.core, args.links.server.shards);
     match args.host {
-        IoBackend::Uring if args.links.server.plan.has_executors => spawn_hosted(args, &name, cpu).map(CoreThread::Hosted),
+        IoBackend::Uring if args.links.server.plan.has_executors => spawn_hosted(args, cpu).map(CoreThread::Hosted),
         _ => spawn_plain(args, name, cpu).map(CoreThread::Plain),
     }
 }
@@ -92,10 +93,10 @@ fn spawn_plain(args: CoreThreadArgs, name: String, cpu: Option<usize>) -> Result
     std::thread::Builder::new().name(name).spawn(on_its_core).map_err(|error| StartError::Thread(error.to_string()))
 }
 
-fn spawn_hosted(args: CoreThreadArgs, name: &str, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
+fn spawn_hosted(args: CoreThreadArgs, cpu: Option<usize>) -> Result<ExecutorJoinHandle<()>, StartError> {
     let placement = cpu.map_or(Placement::Unbound, Placement::Fixed);
     LocalExecutorBuilder::new(placement)
-        .name(name)
+        .name("executor")
         .io_memory(EXECUTOR_IO_BYTES)
         .ring_depth(EXECUTOR_RING_DEPTH)
         .preempt_timer(EXECUTOR_PREEMPT)
@@ -124,6 +125,11 @@ fn run(args: CoreThreadArgs) {
 
 fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let (server, core) = (args.links.server.clone(), args.links.core);
+    // glommio appends a number to the name, and its idle helper thread keeps that name.
+    sys::set_thread_name(&thread_name(core, server.shards))?;
+    if core != server.pipeline {
+        sys::prefer_local_node()?;
+    }
     let mut ring = IoRing::new(args.host, server.cores[core].waker.clone(), RECEIVE_BUFFERS, RECEIVE_BUFFER_BYTES)?;
     server.cores[core].set_ring(ring.fd());
     if let busy_poll_us @ 1.. = args.config.tuning.napi_busy_poll_us

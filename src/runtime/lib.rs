@@ -57,6 +57,8 @@ mod tls_layer;
 mod wake_window;
 
 pub use lifecycle::StartError;
+#[doc(hidden)]
+pub use os::machine::Machine;
 pub use os::sys::{
     ResourceLimit, Waker, die_with_parent, hash_seed, locked_memory, open_files, raise_open_files, send_signal, use_small_pages,
 };

@@ -1,22 +1,30 @@
-//! Chooses the number of threads and their CPUs.
+//! Chooses the number of threads and their CPUs. [`ThreadPlacement::plan`] is a pure function of the machine and the settings.
 //!
-//! By default there is one pinned thread per usable CPU, up to [`SHARDS_BY_DEFAULT_MAX`] shards plus the pipeline and the apply stage.
-//! CPUs are assigned in the
-//! order of [`CpuTopology::best_first`], and the pipeline gets the best. Under a CPU quota the thread count follows the quota and threads are
-//! not pinned, because other containers share the CPUs. No thread is pinned if there are more threads than CPUs.
+//! The *serial threads*, the pipeline and the apply stage, limit the write rate. They get whole cores that share an L3 cache, and the tree
+//! is allocated on their NUMA node. The shards get the nearest other cores. Background threads run anywhere but on the serial cores.
+
+mod cores;
+mod counts;
+mod pool;
+mod problems;
+#[cfg(test)]
+mod tests;
 
 use crate::config::{Config, Pinning, PipelinePlacement, ThreadsConfig};
-use crate::os::topology::{CpuTopology, counted, cpu_list};
+use crate::os::machine::{CpuAccess, HardwareThread, Machine};
+use crate::os::topology::{CpuTopology, counted, cpu_list, cpu_ranges};
+use cores::PhysicalCore;
+use counts::ThreadCounts;
+use problems::PlacementProblems;
 use std::fmt;
 
-/// Every shard processes every write, and this many serve more reads than a 25 Gbit/s network card can carry.
-const SHARDS_BY_DEFAULT_MAX: usize = 16;
+pub(crate) const PIPELINE_THREAD: &str = "pipeline";
+pub(crate) const APPLY_THREAD: &str = "apply";
 
-/// With fewer shards, the apply stage would take a larger share of the cores than writes need.
-const SHARDS_BESIDE_APPLY_MIN: usize = 6;
-
-/// The pipeline copies and hashes a write several times. For a larger one, that would hold up the reads of a shard on the same thread.
-const SHARED_FRAME_BYTES_MAX: usize = 16 << 20;
+/// Returns the thread name of event loop `core` in a server with `shards` shards.
+pub(crate) fn thread_name(core: usize, shards: usize) -> String {
+    if core < shards { format!("shard-{core}") } else { PIPELINE_THREAD.into() }
+}
 
 /// The number of shards and the CPU of each thread.
 pub struct ThreadPlacement {
@@ -25,49 +33,153 @@ pub struct ThreadPlacement {
     cores: Vec<Option<usize>>,
     /// `Some` if the apply stage has its own thread, with its CPU if it is pinned.
     pub(crate) apply: Option<Option<usize>>,
+    /// The CPUs of all other threads.
+    background: Vec<usize>,
+    /// Set if threads are pinned on a machine with several NUMA nodes.
+    tree_node: Option<usize>,
+    /// Why no thread is pinned.
+    unpinned_reason: Option<String>,
+    problems: PlacementProblems,
 }
 
 impl ThreadPlacement {
-    /// Places all threads of a server on `machine`.
+    /// Places all threads of a server.
+    #[doc(hidden)]
+    pub fn plan(machine: &Machine, config: &Config) -> ThreadPlacement {
+        let mut placement = match &config.threads.pinning {
+            Pinning::None => ThreadPlacement::unpinned(machine, config, "threads.pinning is \"none\"".into()),
+            Pinning::Cpus(cpus) => ThreadPlacement::listed(machine, config, cpus),
+            Pinning::Auto => ThreadPlacement::automatic(machine, config),
+        };
+        let serial = placement.serial_cpus(machine);
+        let spare = machine.numbers(|cpu| cpu.access == CpuAccess::Allowed && serial.iter().all(|taken| taken.core != cpu.core));
+        placement.background = if spare.is_empty() { machine.allowed() } else { spare };
+        let pipeline = placement.pipeline_cpu().and_then(|cpu| machine.cpu(cpu));
+        placement.tree_node = pipeline.map(|cpu| cpu.node).filter(|_| machine.count(|cpu| cpu.node) > 1);
+        placement.review_serial_threads(machine, &serial);
+        placement.review_isolation(machine);
+        placement
+    }
+
+    /// Places all threads of a server on `machine`, whose caches and NUMA nodes are assumed to match its sockets.
     pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
-        let mut threads = config.threads.clone();
-        // A list of CPUs has already determined the number of shards.
-        let is_free = threads.pipeline == PipelinePlacement::Auto && !matches!(threads.pinning, Pinning::Cpus(_));
-        if is_free && config.client.frame_bytes_max > SHARED_FRAME_BYTES_MAX {
-            threads.pipeline = PipelinePlacement::Dedicated;
-        }
-        ThreadPlacement::with_apply(machine, &threads, config.tuning.apply, config.server.id)
+        ThreadPlacement::plan(&machine.into(), config)
     }
 
     /// Places the shards and the pipeline of the server with id `server` on `machine`, without an apply stage.
     pub fn on(machine: &CpuTopology, threads: &ThreadsConfig, server: u16) -> ThreadPlacement {
-        ThreadPlacement::with_apply(machine, threads, PipelinePlacement::Shared, server)
+        let mut config = Config { threads: threads.clone(), ..Config::default() };
+        (config.server.id, config.tuning.apply) = (server, PipelinePlacement::Shared);
+        ThreadPlacement::of(machine, &config)
     }
 
-    fn with_apply(machine: &CpuTopology, threads: &ThreadsConfig, apply: PipelinePlacement, server: u16) -> ThreadPlacement {
-        let usable = if let Pinning::Cpus(cpus) = &threads.pinning { cpus.len() } else { machine.cpus.len().min(machine.time) };
-        let has_pipeline = threads.is_dedicated(usable);
-        let spare = usable.saturating_sub(2);
-        let has_apply = match apply {
-            PipelinePlacement::Auto => has_pipeline && (SHARDS_BESIDE_APPLY_MIN..=spare).contains(&threads.shards.unwrap_or(spare)),
-            other => other == PipelinePlacement::Dedicated,
+    /// Gives `cpus` to the shards, the pipeline and the apply stage, in this order. Threads beyond them are not pinned.
+    fn in_order(counts: ThreadCounts, cpus: &[usize]) -> ThreadPlacement {
+        ThreadPlacement {
+            shards: counts.shards,
+            cores: (0..counts.event_loops()).map(|core| cpus.get(core).copied()).collect(),
+            apply: counts.has_apply.then(|| cpus.get(counts.event_loops()).copied()),
+            background: Vec::new(),
+            tree_node: None,
+            unpinned_reason: None,
+            problems: PlacementProblems::default(),
+        }
+    }
+
+    /// Gives the first of the `ranked` cores to the serial threads, and their other CPUs to shards only if nothing else is left. The cores
+    /// must have a CPU for every thread.
+    fn on_cores(counts: ThreadCounts, ranked: &[PhysicalCore]) -> ThreadPlacement {
+        // The pipeline is a serial thread even where it shares the first shard's.
+        let serial_threads = 1 + usize::from(counts.has_apply);
+        let (serial, others) = ranked.split_at(serial_threads.min(ranked.len()));
+        let mut cpus: Vec<usize> = cores::spread(serial).collect();
+        cpus.splice(serial_threads..serial_threads, cores::spread(others));
+        cpus.truncate(counts.total());
+        cpus[usize::from(!counts.has_pipeline)..].rotate_left(counts.total() - counts.shards);
+        ThreadPlacement::in_order(counts, &cpus)
+    }
+
+    fn unpinned(machine: &Machine, config: &Config, reason: String) -> ThreadPlacement {
+        let scheduled = machine.numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated).len().max(1);
+        let cpus = scheduled.min(machine.quota.unwrap_or(usize::MAX));
+        ThreadPlacement { unpinned_reason: Some(reason), ..ThreadPlacement::in_order(ThreadCounts::for_cpus(config, cpus), &[]) }
+    }
+
+    fn automatic(machine: &Machine, config: &Config) -> ThreadPlacement {
+        let ranked = match pool::automatic(machine, config) {
+            Ok(ranked) => ranked,
+            Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
         };
-        let extra = usize::from(has_pipeline) + usize::from(has_apply);
-        let shards = threads.shards.unwrap_or(usable.saturating_sub(extra).clamp(1, SHARDS_BY_DEFAULT_MAX));
-        let count = shards + extra;
-        let cpus: Vec<usize> = match &threads.pinning {
-            Pinning::None => Vec::new(),
-            Pinning::Cpus(cpus) => cpus.clone(),
-            Pinning::Auto if usable < machine.cpus.len() || usable < count => Vec::new(),
-            Pinning::Auto => {
-                let mut cpus = machine.best_first(server.into());
-                cpus[..count].rotate_left(extra);
-                cpus
-            }
+        let (counts, cpus) = (ThreadCounts::for_cores(config, &ranked), cores::spread(&ranked).count());
+        if counts.total() <= cpus {
+            return ThreadPlacement::on_cores(counts, &ranked);
+        }
+        let reason = format!("the settings need {} threads on {}", counts.total(), counted(cpus, "CPU"));
+        let mut placement = ThreadPlacement::unpinned(machine, config, reason.clone());
+        placement.problems.caution(format!("no thread is pinned, because {reason}: lower threads.shards"));
+        placement
+    }
+
+    fn listed(machine: &Machine, config: &Config, listed: &[usize]) -> ThreadPlacement {
+        let mut problems = PlacementProblems::default();
+        let usable = pool::listed(machine, config, listed, &mut problems);
+        let ranked = cores::best_first(&cores::of(machine, &usable));
+        let counts = ThreadCounts::for_cores(config, &ranked);
+        if counts.total() > usable.len() {
+            let (cpus, threads) = (counted(usable.len(), "usable CPU"), counts.total());
+            problems.unmet(format!("threads.pinning lists {cpus} for {threads} threads, so the apply stage is not pinned: list more"));
+        }
+        if let Some(quota) = machine.quota.filter(|quota| *quota < counts.total()) {
+            problems.caution(format!("threads.pinning starts {} threads under a CPU quota of {quota}: list fewer CPUs", counts.total()));
+        }
+        // A list with one CPU for each of a set number of threads is the operator's own assignment.
+        let is_assignment = config.threads.shards.is_some() && counts.total() == listed.len();
+        let placement = if is_assignment || counts.total() > usable.len() {
+            ThreadPlacement::in_order(counts, &usable)
+        } else {
+            ThreadPlacement::on_cores(counts, &ranked)
         };
-        let mut cores: Vec<_> = (0..count).map(|core| if cpus.len() >= count { Some(cpus[core]) } else { None }).collect();
-        let apply = cores.pop_if(|_| has_apply);
-        ThreadPlacement { shards, cores, apply }
+        ThreadPlacement { problems, ..placement }
+    }
+
+    fn pipeline_cpu(&self) -> Option<usize> {
+        self.cores[if self.dedicated() { self.shards } else { 0 }]
+    }
+
+    /// Returns the CPUs of the serial stages that have their own pinned thread.
+    fn serial_cpus<'a>(&self, machine: &'a Machine) -> Vec<&'a HardwareThread> {
+        self.cores[self.shards..].iter().chain(&self.apply).flatten().filter_map(|cpu| machine.cpu(*cpu)).collect()
+    }
+
+    fn review_serial_threads(&mut self, machine: &Machine, serial: &[&HardwareThread]) {
+        let pinned: Vec<usize> = self.cores.iter().chain(&self.apply).flatten().copied().collect();
+        let is_sibling = |cpu: &HardwareThread| serial.iter().any(|own| own.core == cpu.core && own.number != cpu.number);
+        let siblings = machine.numbers(|cpu| pinned.contains(&cpu.number) && is_sibling(cpu));
+        if !siblings.is_empty() {
+            let text = "shares a physical core with the pipeline or the apply stage, which slows writes";
+            self.problems.caution(format!("a thread on {} {text}: lower threads.shards or add CPUs", cpu_list(&siblings)));
+        }
+        if let [pipeline, apply] = serial
+            && (pipeline.node, pipeline.cache) != (apply.node, apply.cache)
+        {
+            let cpus = format!("the pipeline on CPU {} and the apply stage on CPU {}", pipeline.number, apply.number);
+            self.problems.caution(format!("{cpus} are not on one L3 cache and NUMA node, which slows writes: choose other CPUs"));
+        }
+    }
+
+    fn review_isolation(&mut self, machine: &Machine) {
+        let isolated = machine.numbers(|cpu| cpu.is_isolated && cpu.access != CpuAccess::Forbidden);
+        if !isolated.is_empty() && !self.cores.iter().flatten().any(|cpu| isolated.contains(cpu)) {
+            self.problems
+                .caution(format!("no thread is pinned to the isolated {}: to use them, list them in threads.pinning", cpu_list(&isolated)));
+        }
+    }
+
+    /// Returns the warnings about this placement, or the reason why a server cannot run with it. With `is_strict`, any setting that is not
+    /// honoured in full is such a reason.
+    #[doc(hidden)]
+    pub fn check(&self, is_strict: bool) -> Result<Vec<String>, String> {
+        self.problems.check(is_strict)
     }
 
     /// Returns the CPU of each thread, or `None` for a thread that is not pinned.
@@ -75,17 +187,43 @@ impl ThreadPlacement {
         &self.cores
     }
 
-    /// Returns those of the `allowed` CPUs on which a worker can submit log writes without delaying a serial stage. There are none without
-    /// an apply stage.
-    pub(crate) fn log_worker_cpus(&self, mut allowed: Vec<usize>) -> Vec<usize> {
-        let pipeline = self.cores[if self.dedicated() { self.shards } else { 0 }];
-        allowed.retain(|cpu| self.apply.is_some_and(|apply| ![pipeline, apply].contains(&Some(*cpu))));
-        allowed
-    }
-
     /// Returns true if the last thread is dedicated to the pipeline.
     pub fn dedicated(&self) -> bool {
         self.cores.len() > self.shards
+    }
+
+    pub(crate) fn background_cpus(&self) -> &[usize] {
+        &self.background
+    }
+
+    pub(crate) fn tree_node(&self) -> Option<usize> {
+        self.tree_node
+    }
+
+    /// Returns the CPUs on which a worker can submit log writes without delaying a serial stage. There are none without an apply stage.
+    pub(crate) fn log_worker_cpus(&self) -> Vec<usize> {
+        let is_free = |cpu: &usize| self.apply.is_some_and(|apply| ![self.pipeline_cpu(), apply].contains(&Some(*cpu)));
+        self.background.iter().copied().filter(is_free).collect()
+    }
+
+    /// Returns a table with a header and one row per thread. `machine` must be the one that was planned for.
+    #[doc(hidden)]
+    pub fn table(&self, machine: &Machine) -> Vec<Vec<String>> {
+        let loops = self.cores.iter().enumerate().map(|(core, cpu)| (thread_name(core, self.shards), *cpu));
+        let mut threads: Vec<_> = loops.chain(self.apply.map(|cpu| (APPLY_THREAD.into(), cpu))).collect();
+        threads.rotate_left(self.shards);
+        let row = |name: String, cpus: &[usize]| {
+            let mut row = vec![name, cpu_ranges(cpus)];
+            if let Some(own) = cpus.first().filter(|_| cpus.len() == 1).and_then(|cpu| machine.cpu(*cpu)) {
+                let (core, cache) = (machine.numbers(|cpu| cpu.core == own.core), machine.numbers(|cpu| cpu.cache == own.cache));
+                row.extend([cpu_ranges(&core), cpu_ranges(&cache), own.node.to_string()]);
+            }
+            row
+        };
+        let mut rows = vec![["THREAD", "CPUS", "CORE", "L3 CACHE", "NODE"].map(String::from).to_vec()];
+        rows.extend(threads.into_iter().map(|(name, cpu)| row(name, if cpu.is_some() { cpu.as_slice() } else { &self.background })));
+        rows.push(row("background".into(), &self.background));
+        rows
     }
 }
 
@@ -100,92 +238,11 @@ impl fmt::Display for ThreadPlacement {
                 cpus.get(self.shards).map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
             }
         }
-        let Some(cpu) = self.apply else { return Ok(()) };
-        write!(f, "; the apply stage has a dedicated thread")?;
-        cpu.map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::IoRuntime;
-    use crate::os::topology::tests::machine;
-
-    fn threads(shards: Option<usize>, pinning: Pinning, pipeline: PipelinePlacement) -> ThreadsConfig {
-        ThreadsConfig { shards, pinning, pipeline, runtime: IoRuntime::Auto }
-    }
-
-    #[test]
-    fn one_pinned_shard_per_core_and_servers_spread() {
-        let auto = threads(None, Pinning::Auto, PipelinePlacement::Auto);
-        assert_eq!(ThreadPlacement::on(&machine(1, 3, 3), &auto, 0).cores(), [Some(0), Some(1), Some(2)]);
-        assert_eq!(
-            ThreadPlacement::on(&machine(1, 3, 3), &auto, 4).to_string(),
-            "3 shards on CPUs 1-2,0; the pipeline shares the first shard's thread"
-        );
-        assert_eq!(ThreadPlacement::on(&machine(1, 1, 0), &auto, 4).cores(), [None]);
-    }
-
-    #[test]
-    fn the_pipeline_gets_a_dedicated_core_from_four_cores_and_shards_are_capped() {
-        let on = |cores, cpus, shards| {
-            ThreadPlacement::on(&machine(1, cores, cpus), &threads(shards, Pinning::Auto, PipelinePlacement::Auto), 0)
-        };
-        assert_eq!(on(4, 4, None).to_string(), "3 shards on CPUs 1-3; the pipeline has a dedicated thread on CPU 0");
-        assert_eq!(on(64, 128, None).to_string(), "16 shards on CPUs 1-16; the pipeline has a dedicated thread on CPU 0");
-        assert_eq!([1, 2, 3, 7, 8].map(|shards| on(8, 8, Some(shards)).dedicated()), [false, false, true, true, false]);
-    }
-
-    #[test]
-    fn the_apply_stage_gets_a_dedicated_core_from_eight_cores() {
-        let on = |cores, shards, apply| {
-            ThreadPlacement::with_apply(&machine(1, cores, cores), &threads(shards, Pinning::Auto, PipelinePlacement::Auto), apply, 0)
-        };
-        assert_eq!(
-            on(8, None, PipelinePlacement::Auto).to_string(),
-            "6 shards on CPUs 2-7; the pipeline has a dedicated thread on CPU 0; the apply stage has a dedicated thread on CPU 1"
-        );
-        assert_eq!(
-            [(7, None), (8, Some(5)), (8, Some(7))].map(|(cores, shards)| on(cores, shards, PipelinePlacement::Auto).apply),
-            [None; 3]
-        );
-        let crowded = on(2, Some(2), PipelinePlacement::Dedicated);
-        assert_eq!((crowded.cores(), crowded.apply), (&[None; 2][..], Some(None)));
-        let workers = [on(8, None, PipelinePlacement::Auto), on(7, None, PipelinePlacement::Auto), crowded];
-        assert_eq!(workers.map(|placement| placement.log_worker_cpus(vec![0, 1, 2, 3])), [vec![2, 3], vec![], vec![0, 1, 2, 3]]);
-    }
-
-    #[test]
-    fn a_cpu_quota_limits_the_shards_and_disables_automatic_pinning() {
-        let container = CpuTopology { time: 2, ..machine(1, 4, 4) };
-        let share = ThreadPlacement::on(&container, &threads(None, Pinning::Auto, PipelinePlacement::Auto), 1);
-        assert_eq!((share.cores(), share.shards), (&[None, None][..], 2));
-        let chosen = threads(Some(1), Pinning::Cpus(vec![3]), PipelinePlacement::Shared);
-        assert_eq!(ThreadPlacement::on(&container, &chosen, 1).cores(), [Some(3)]);
-    }
-
-    #[test]
-    fn more_threads_than_cores_are_not_pinned() {
-        let two = machine(1, 2, 2);
-        let many = ThreadPlacement::on(&two, &threads(Some(2), Pinning::Auto, PipelinePlacement::Dedicated), 1);
-        assert_eq!((many.cores(), many.shards, many.dedicated()), (&[None; 3][..], 2, true));
-        let own = ThreadPlacement::on(&two, &threads(None, Pinning::Auto, PipelinePlacement::Dedicated), 1);
-        assert_eq!((own.cores(), own.shards), (&[Some(0), Some(1)][..], 1));
-        let listed = ThreadPlacement::on(&two, &threads(Some(1), Pinning::Cpus(vec![1]), PipelinePlacement::Shared), 7);
-        assert_eq!((listed.cores(), listed.dedicated()), (&[Some(1)][..], false));
-        assert_eq!(ThreadPlacement::on(&two, &threads(Some(1), Pinning::None, PipelinePlacement::Shared), 0).cores(), [None]);
-    }
-
-    #[test]
-    fn a_server_for_large_nodes_gives_the_pipeline_its_own_thread() {
-        let mut config = Config::default();
-        assert!(!ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
-        config.client.frame_bytes_max = 65 << 20;
-        assert!(ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
-        config.threads = threads(Some(2), Pinning::Cpus(vec![0, 1]), PipelinePlacement::Auto);
-        assert_eq!(ThreadPlacement::of(&machine(1, 2, 2), &config).cores(), [Some(0), Some(1)]);
-        config.threads = threads(None, Pinning::Auto, PipelinePlacement::Shared);
-        assert!(!ThreadPlacement::of(&machine(1, 2, 2), &config).dedicated());
+        if let Some(cpu) = self.apply {
+            write!(f, "; the apply stage has a dedicated thread")?;
+            cpu.map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
+        }
+        self.tree_node.map_or(Ok(()), |node| write!(f, "; the tree is on NUMA node {node}"))?;
+        self.unpinned_reason.as_ref().map_or(Ok(()), |reason| write!(f, "; pinning is off because {reason}"))
     }
 }

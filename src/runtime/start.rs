@@ -24,10 +24,10 @@ use crate::logging;
 use crate::membership_file::MembershipFile;
 use crate::mesh::{byte_ring, slot_ring};
 use crate::os::files::FileDisk;
+use crate::os::machine::Machine;
 use crate::os::memory;
 use crate::os::readiness;
 use crate::os::sys;
-use crate::os::topology::CpuTopology;
 use crate::pipeline::PipelineChannels;
 use crate::placement::ThreadPlacement;
 use crate::preload::{PreparedData, SnapshotPreload};
@@ -107,9 +107,11 @@ fn run(
     reload: &dyn Fn() -> Option<Config>,
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
+    let placements = ThreadPlacement::plan(&Machine::detect(), &config);
+    placements.check(false).map_err(StartError::Thread)?;
+    place_main_thread(&placements);
     memory::release_regularly()?;
     memory::start_prefaulting()?;
-    let placements = ThreadPlacement::of(&CpuTopology::of_this_machine(), &config);
     if placements.shards > SHARDS_MAX {
         return Err(StartError::Shards(placements.shards));
     }
@@ -155,6 +157,23 @@ fn run(
     running.run(reload, on_serving)?;
     running.stop();
     Ok(())
+}
+
+/// Sets the affinity and the memory policy that all other threads inherit, including those that load the tree.
+fn place_main_thread(placements: &ThreadPlacement) {
+    if placements.background_cpus() != sys::allowed_cpus()
+        && let Err(error) = sys::confine_background_threads(placements.background_cpus())
+    {
+        tracing::warn!(%error, "cannot keep background threads off the cores of the pipeline and the apply stage");
+    }
+    let Some(node) = placements.tree_node() else { return };
+    match sys::prefer_node(node) {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(node, "the process was started with a NUMA memory policy, which decides where the tree is allocated"),
+        Err(error) => {
+            tracing::warn!(node, %error, "cannot prefer the pipeline's NUMA node for the tree; allow the set_mempolicy system call")
+        }
+    }
 }
 
 fn log_plan(plan: &ResourcePlan) {
@@ -285,7 +304,7 @@ impl RunningServer {
                 progress: progress.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply.is_some(),
-                log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus(sys::allowed_cpus()) } else { Vec::new() },
+                log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus() } else { Vec::new() },
             };
             cores.push(spawn(args, placements.cores()[core])?);
         }

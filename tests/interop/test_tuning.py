@@ -79,10 +79,11 @@ def test_racing_writes_are_validated_against_the_current_tree(make_server):
 @pytest.mark.parametrize("settings", [STAGES, APPLY, BATCHING, POLLING], ids=["stages", "apply", "batching", "polling"])
 def test_dependent_writes_succeed_and_survive_a_kill(make_server, settings):
     server = make_server(BASE | settings).start()
-    idle_ns = run_ns(server, "tree")
+    thread = "apply" if "tuning.apply" in settings else "tree"
+    idle_ns = run_ns(server, thread)
     client = connect(server.hosts)
     dependent_writes(client, "/a", 200)
-    assert (run_ns(server, "tree") > idle_ns) == ("tuning.apply" in settings)
+    assert (run_ns(server, thread) > idle_ns) == ("tuning.apply" in settings)
     server.kill()
     close(client)
     client = connect(server.start().hosts)

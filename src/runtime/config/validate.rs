@@ -151,7 +151,7 @@ impl ConfigBuilder {
     pub(super) fn derive(mut self) -> Result<LoadedConfig, ConfigError> {
         self.derive_timeouts()?;
         self.check_replication()?;
-        self.count_threads()?;
+        self.check_pinning()?;
         if !self.has_source("limits.sessions_per_address_max") && self.config.limits.sessions_max > 0 {
             // Each server counts only the sessions that were created through it.
             let servers = self.config.ensemble.as_ref().map_or(1, |ensemble| ensemble.servers.len() as u64);
@@ -337,16 +337,15 @@ impl ConfigBuilder {
         Ok(())
     }
 
-    /// Derives the number of shards from an explicit list of cores, or checks that the list has a core for every thread.
-    fn count_threads(&mut self) -> Result<(), ConfigError> {
+    /// Checks that a list of cores has one for every event loop. `placement` checks the list against the machine.
+    fn check_pinning(&self) -> Result<(), ConfigError> {
         let Pinning::Cpus(cpus) = &self.config.threads.pinning else { return Ok(()) };
         let pipeline = usize::from(self.config.threads.is_dedicated(cpus.len()));
-        let shards = self.config.threads.shards.unwrap_or(cpus.len().saturating_sub(pipeline).max(1));
+        let shards = self.config.threads.shards.unwrap_or(1);
         if shards + pipeline > cpus.len() {
             let what = format!("{} lists {} cores for {} threads", self.describe_key("threads.pinning"), cpus.len(), shards + pipeline);
             return Err(ConfigError::Relation(what));
         }
-        self.config.threads.shards = Some(shards);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the settings table describes what is valid.
 
 use super::Pinning;
+use crate::os::topology::parse_cpu_list;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
@@ -30,27 +31,10 @@ pub(super) fn resolve(text: &str) -> Option<IpAddr> {
 
 pub(super) fn parse_pinning(text: &str) -> Option<Pinning> {
     match text {
-        "auto" => return Some(Pinning::Auto),
-        "none" => return Some(Pinning::None),
-        _ => {}
+        "auto" => Some(Pinning::Auto),
+        "none" => Some(Pinning::None),
+        _ => parse_cpu_list(text).map(Pinning::Cpus),
     }
-    /// The highest CPU number that fits the kernel's `CPU_SETSIZE`.
-    const CPU_MAX: usize = 1023;
-    let mut cpus = Vec::new();
-    for part in text.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (first.trim().parse::<usize>().ok()?, last.trim().parse::<usize>().ok()?);
-        if first > last || last > CPU_MAX {
-            return None;
-        }
-        for cpu in first..=last {
-            if cpus.contains(&cpu) {
-                return None;
-            }
-            cpus.push(cpu);
-        }
-    }
-    Some(Pinning::Cpus(cpus))
 }
 
 pub(super) fn show_pinning(pinning: &Pinning) -> String {

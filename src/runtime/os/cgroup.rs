@@ -1,5 +1,6 @@
-//! Finds the memory limit of this process's control group, in version 1 or 2 of the hierarchy.
+//! Finds the memory limit and the cpuset of this process's control group, in version 1 or 2 of the hierarchy.
 
+use super::topology::parse_cpu_list;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -9,20 +10,43 @@ pub(crate) fn memory_limit() -> Option<u64> {
     lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
-fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
-    let files = mounts.lines().filter_map(|mount| limit_files(groups, mount)).flatten();
-    // Without a limit, version 2 reports "max" and version 1 a huge number.
-    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+/// Returns the CPUs to which this process's cgroup confines it.
+pub(crate) fn cpuset() -> Option<Vec<usize>> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    nearest_cpuset(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
-/// Returns the files that may hold a limit below `mount`, which is a line of mountinfo.
-fn limit_files(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
+/// A controller's name, and its files in versions 1 and 2.
+struct Controller {
+    name: &'static str,
+    files: [&'static [&'static str]; 2],
+}
+
+// Above memory.high the kernel throttles the process so hard that it is as good as dead.
+const MEMORY: Controller = Controller { name: "memory", files: [&["memory.limit_in_bytes"], &["memory.max", "memory.high"]] };
+const CPUSET: Controller = Controller { name: "cpuset", files: [&["cpuset.effective_cpus"], &["cpuset.cpus.effective"]] };
+
+fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
+    // Without a limit, version 2 reports "max" and version 1 a huge number.
+    read_values(groups, mounts, &MEMORY).filter_map(|text| text.trim().parse().ok()).min()
+}
+
+fn nearest_cpuset(groups: &str, mounts: &str) -> Option<Vec<usize>> {
+    read_values(groups, mounts, &CPUSET).find_map(|text| parse_cpu_list(&text))
+}
+
+fn read_values(groups: &str, mounts: &str, controller: &Controller) -> impl Iterator<Item = String> {
+    let files = mounts.lines().filter_map(move |mount| controller_files(groups, mount, controller)).flatten();
+    files.filter_map(|file| fs::read_to_string(file).ok())
+}
+
+/// Returns the controller's files below `mount`, which is a line of mountinfo, from this process's group upwards.
+fn controller_files(groups: &str, mount: &str, wanted: &Controller) -> Option<Vec<PathBuf>> {
     let (place, file_system) = mount.split_once(" - ")?;
     let (place, file_system): (Vec<_>, Vec<_>) = (place.split(' ').collect(), file_system.split(' ').collect());
-    let (controller, names): (_, &[&str]) = match file_system[..] {
-        // Above memory.high the kernel throttles the process so hard that it is as good as dead.
-        ["cgroup2", ..] => ("", &["memory.max", "memory.high"]),
-        ["cgroup", _, options] if options.split(',').any(|option| option == "memory") => ("memory", &["memory.limit_in_bytes"]),
+    let (controller, names) = match file_system[..] {
+        ["cgroup2", ..] => ("", wanted.files[1]),
+        ["cgroup", _, options] if options.split(',').any(|option| option == wanted.name) => (wanted.name, wanted.files[0]),
         _ => return None,
     };
     let mut groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
@@ -44,6 +68,8 @@ mod tests {
             ("one/memory.limit_in_bytes", "900"),
             ("one/pod/memory.limit_in_bytes", "500"),
             ("one/pod/server/memory.limit_in_bytes", "9223372036854771712"),
+            ("two/cpuset.cpus.effective", "0-7"),
+            ("two/pod/cpuset.cpus.effective", "2-3"),
             ("two/pod/memory.max", "700"),
             ("two/pod/server/memory.max", "max"),
             ("two/pod/throttled/memory.high", "300"),
@@ -61,5 +87,6 @@ mod tests {
         assert_eq!(lowest_limit("0::/pod/server\n", &two), Some(700));
         assert_eq!(lowest_limit("0::/pod/throttled\n", &two), Some(300));
         assert_eq!(lowest_limit("0::/\n", &two), None);
+        assert_eq!(nearest_cpuset("0::/pod/server\n", &two), Some(vec![2, 3]));
     }
 }

@@ -3,6 +3,7 @@
 mod cgroup;
 pub mod files;
 pub(crate) mod listener;
+pub(crate) mod machine;
 pub(crate) mod memory;
 pub(crate) mod readiness;
 pub(crate) mod sys;

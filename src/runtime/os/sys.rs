@@ -2,11 +2,11 @@
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::thread::{CpuSet, sched_setaffinity};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// An eventfd through which threads without an I/O ring wake one that has a ring.
@@ -57,7 +57,7 @@ pub fn use_small_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
 }
 
-static WERE_HUGE_PAGES_ALLOWED: std::sync::OnceLock<bool> = std::sync::OnceLock::new();
+static WERE_HUGE_PAGES_ALLOWED: OnceLock<bool> = OnceLock::new();
 
 /// Reverses [`use_small_pages`], unless the process was started with huge pages disabled. Returns whether it did.
 pub(crate) fn allow_huge_pages() -> bool {
@@ -65,8 +65,22 @@ pub(crate) fn allow_huge_pages() -> bool {
     WERE_HUGE_PAGES_ALLOWED.get() == Some(&true) && unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0) } == 0
 }
 
-/// Returns the CPUs that this process may run on, in order, regardless of the calling thread's pinning. Empty on failure.
+/// The affinity of the process before [`confine_background_threads`].
+static INITIAL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
+
+/// Returns the CPUs that this process may run on, in order, regardless of how it has pinned its threads. Empty on failure.
 pub fn allowed_cpus() -> Vec<usize> {
+    INITIAL_CPUS.get().cloned().unwrap_or_else(background_cpus)
+}
+
+/// Restricts the calling thread, which is the main one, and so every thread that it starts later.
+pub(crate) fn confine_background_threads(cpus: &[usize]) -> io::Result<()> {
+    INITIAL_CPUS.get_or_init(background_cpus);
+    stay_on(cpus)
+}
+
+/// Returns the CPUs of the main thread, in order. Empty on failure.
+pub(crate) fn background_cpus() -> Vec<usize> {
     let mut set = cpu_set(&[]);
     // SAFETY: the kernel writes at most the given size.
     let failed = unsafe { libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set) } != 0;
@@ -88,9 +102,53 @@ pub(crate) fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
 
 /// Restricts the calling thread to these CPUs.
 pub fn stay_on(cpus: &[usize]) -> io::Result<()> {
-    let mut set = CpuSet::new();
-    cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU).for_each(|cpu| set.set(*cpu));
-    Ok(sched_setaffinity(None, &set)?)
+    let set = cpu_set(cpus);
+    // SAFETY: the kernel reads at most the given size.
+    match unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// A set of NUMA nodes in the kernel's format, and the size argument that goes with it.
+type NodeMask = [u64; 16];
+const NODE_MASK_BITS: usize = 8 * size_of::<NodeMask>() + 1;
+
+/// Set once [`prefer_node`] has taken effect.
+static PREFERRED_NODE: OnceLock<usize> = OnceLock::new();
+
+/// Makes the calling thread, and every thread that it starts later, allocate pages on `node` while that has any. Returns false, and changes
+/// nothing, if the process was started with another memory policy.
+pub(crate) fn prefer_node(node: usize) -> io::Result<bool> {
+    let wanted: NodeMask = std::array::from_fn(|word| u64::from(word == node / 64) << (node % 64));
+    let (mut mode, mut nodes) = (libc::MPOL_DEFAULT, NodeMask::default());
+    // SAFETY: the kernel writes one integer and one mask. After a failure, the next call fails too.
+    unsafe { libc::syscall(libc::SYS_get_mempolicy, &raw mut mode, &raw mut nodes, NODE_MASK_BITS, 0usize, 0usize) };
+    // A server that has restarted itself inherits its own policy.
+    if mode != libc::MPOL_DEFAULT && (mode, nodes) != (libc::MPOL_PREFERRED, wanted) {
+        return Ok(false);
+    }
+    set_memory_policy(libc::MPOL_PREFERRED, &wanted)?;
+    PREFERRED_NODE.get_or_init(|| node);
+    Ok(true)
+}
+
+/// Undoes [`prefer_node`] for the calling thread, which then allocates on the node that it runs on.
+pub(crate) fn prefer_local_node() -> io::Result<()> {
+    PREFERRED_NODE.get().map_or(Ok(()), |_| set_memory_policy(libc::MPOL_DEFAULT, &NodeMask::default()))
+}
+
+fn set_memory_policy(mode: libc::c_int, nodes: &NodeMask) -> io::Result<()> {
+    // SAFETY: the kernel reads one mask.
+    match unsafe { libc::syscall(libc::SYS_set_mempolicy, libc::c_long::from(mode), nodes.as_ptr(), NODE_MASK_BITS) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Sets the name that the kernel reports for the calling thread.
+pub(crate) fn set_thread_name(name: &str) -> io::Result<()> {
+    Ok(rustix::thread::set_name(&std::ffi::CString::new(name)?)?)
 }
 
 /// A soft and a hard resource limit; `u64::MAX` means unlimited.

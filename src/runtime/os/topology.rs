@@ -1,8 +1,6 @@
-//! The CPUs that this process may use: their physical cores, their sockets, and which of them handle device interrupts.
-//!
-//! Detection never fails. Without information from the kernel, each CPU counts as its own core on a single socket.
+//! Lists of CPUs, and a summary of the CPUs that this process may use. `machine` has the full layout.
 
-use super::sys;
+use super::machine::{CpuAccess, Machine};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,15 +25,11 @@ pub struct CpuTopology {
 
 impl CpuTopology {
     pub fn of_this_machine() -> CpuTopology {
-        let online = glommio::CpuSet::online().ok();
-        let interrupts = device_interrupts(&std::fs::read_to_string("/proc/interrupts").unwrap_or_default());
-        let cpu = |number| {
-            let known = online.as_ref().and_then(|online| online.iter().find(|known| known.cpu == number));
-            let (core, socket) = known.map_or((number, 0), |known| (known.core, known.package));
-            Cpu { number, core, socket, interrupts: interrupts.get(&number).copied().unwrap_or(0) }
-        };
-        let cpus: Vec<Cpu> = sys::allowed_cpus().into_iter().map(cpu).collect();
-        CpuTopology { time: std::thread::available_parallelism().map_or(cpus.len(), usize::from), cpus }
+        let machine = Machine::detect();
+        let allowed = machine.cpus.iter().filter(|cpu| cpu.access == CpuAccess::Allowed);
+        let cpus: Vec<Cpu> =
+            allowed.map(|cpu| Cpu { number: cpu.number, core: cpu.core, socket: cpu.socket, interrupts: cpu.interrupts }).collect();
+        CpuTopology { time: machine.quota.unwrap_or(cpus.len()), cpus }
     }
 
     fn interrupts_where(&self, is: impl Fn(&Cpu) -> bool) -> u64 {
@@ -91,13 +85,31 @@ pub fn counted(count: usize, what: &str) -> String {
 
 /// Formats CPU numbers: "CPU 3", "CPUs 0,2,4-7".
 pub fn cpu_list(cpus: &[usize]) -> String {
+    format!("{} {}", if cpus.len() == 1 { "CPU" } else { "CPUs" }, cpu_ranges(cpus))
+}
+
+/// Formats CPU numbers as the kernel does: "0,2,4-7".
+pub(crate) fn cpu_ranges(cpus: &[usize]) -> String {
     let show = |run: &[usize]| if let [first, .., last] = run { format!("{first}-{last}") } else { run[0].to_string() };
-    let runs: Vec<String> = cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect();
-    format!("{} {}", if cpus.len() == 1 { "CPU" } else { "CPUs" }, runs.join(","))
+    cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect::<Vec<_>>().join(",")
+}
+
+/// Parses that format. Returns `None` for an empty list, a repeated CPU, or one that does not fit into an affinity mask.
+pub(crate) fn parse_cpu_list(text: &str) -> Option<Vec<usize>> {
+    let mut cpus = Vec::new();
+    for part in text.split(',') {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let (first, last) = (first.trim().parse::<usize>().ok()?, last.trim().parse::<usize>().ok()?);
+        if first > last || last >= libc::CPU_SETSIZE as usize || cpus.iter().any(|cpu| (first..=last).contains(cpu)) {
+            return None;
+        }
+        cpus.extend(first..=last);
+    }
+    Some(cpus)
 }
 
 /// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some machines timer lines do too.
-fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
+pub(super) fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
     let mut lines = text.lines();
     let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
     let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
@@ -110,11 +122,11 @@ fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use super::*;
 
     /// Builds a machine with a common numbering: sockets alternate, and siblings come after all cores.
-    pub fn machine(sockets: usize, cores: usize, cpus: usize) -> CpuTopology {
+    fn machine(sockets: usize, cores: usize, cpus: usize) -> CpuTopology {
         let cpu = |number| Cpu { number, core: number % cores, socket: number % sockets, interrupts: 10 };
         CpuTopology { cpus: (0..cpus).map(cpu).collect(), time: cpus }
     }

@@ -53,7 +53,7 @@ impl LogWriterThread {
         let (ends, waker) = (self.completions.clone(), self.waker.clone());
         let run = move || {
             // Undo the inherited pinning, so that this thread does not compete with the pipeline core.
-            if let Err(error) = sys::stay_on(&sys::allowed_cpus()) {
+            if let Err(error) = sys::stay_on(&sys::background_cpus()) {
                 tracing::warn!(%error, "cannot unpin the log writer thread");
             }
             for (op, target, frame) in waiting {
