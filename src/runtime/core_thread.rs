@@ -22,7 +22,7 @@ use falconer_core::log::Journal;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{self, AppliedTree, ApplyStageConfig, PipelineConfig, load_state};
 use falconer_core::sequencer::Sequencer;
-use falconer_core::shard::{Shard, ShardConfig};
+use falconer_core::shard::{Shard, ShardConfig, SharedBudgets};
 use falconer_core::tree::TreeView;
 use falconer_core::zab::ZabStartState;
 use falconer_core::zab::positions::Positions;
@@ -49,6 +49,7 @@ pub struct CoreThreadArgs {
     pub disk: Arc<FileDisk>,
     pub recovered: Arc<RecoveredLog>,
     pub config: Arc<Config>,
+    pub budgets: Arc<SharedBudgets>,
     pub progress: Arc<LoadProgress>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
@@ -143,7 +144,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     {
         tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; the pipeline submits all log writes itself");
     }
-    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, has_apply_stage, .. } = args;
+    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, has_apply_stage, budgets, .. } = args;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
@@ -185,7 +186,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let pipeline = pipeline.transpose()?;
     let Ok(view) = first_view.recv() else { return Ok(None) };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
-    let mut replica = Shard::new(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view);
+    let mut replica = Shard::with_budgets(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view, budgets);
     replica.set_restore_enabled(config.admin.restore_enabled);
     replica.set_feed(server.feed.clone());
     if has_apply_stage {

@@ -141,12 +141,8 @@ fn has_local_sessions(config: &Config) -> bool {
     config.replication.local_sessions && config.ensemble.is_some()
 }
 
-/// Returns the limits of one shard. Server-wide limits are divided among the `shards`, as connections are.
-fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLimits {
-    let (limits, frame_bytes) = (&config.limits, config.client.frame_bytes_max);
-    // An even share could be smaller than one large node. Only then may the shares add up to more than the total.
-    let large_bytes = if frame_bytes > FRAME_BYTES_BASIC_MAX { frame_bytes + frame_bytes / 8 } else { 0 };
-    let share = |total: u64| (total as usize / shards).max(large_bytes.min(total as usize));
+fn shard_limits(config: &Config, plan: &ResourcePlan) -> ShardLimits {
+    let limits = &config.limits;
     ShardLimits {
         frame_bytes_max: config.client.frame_bytes_max,
         set_watches_bytes_max: limits.set_watches_bytes_max as usize,
@@ -155,14 +151,14 @@ fn shard_limits(config: &Config, plan: &ResourcePlan, shards: usize) -> ShardLim
         output_bytes_max: limits.output_bytes_max as usize,
         event_bytes_max: limits.event_bytes_max as usize,
         identities_bytes_max: limits.identities_bytes_max as usize,
-        unparsed_bytes_max: share(plan.unparsed_bytes),
-        queued_bytes_max: share(plan.queued_bytes),
+        unparsed_bytes_max: plan.unparsed_bytes as usize,
+        queued_bytes_max: plan.queued_bytes as usize,
         watches_per_connection_max: limits.watches_per_connection_max as usize,
         watch_bytes_per_connection_max: limits.watch_bytes_per_connection_max as usize,
         watches_max: limits.watches_per_shard_max as usize,
-        watch_bytes_max: plan.watch_bytes as usize / shards,
+        watch_bytes_max: plan.watch_bytes as usize,
         sessions_max: plan.sessions as usize,
-        sessions_per_address_max: (plan.sessions_per_address as usize).div_ceil(shards),
+        sessions_per_address_max: plan.sessions_per_address as usize,
     }
 }
 
@@ -179,7 +175,7 @@ pub(crate) fn shard_config(config: &Config, boot: u32, core: usize, server: &Ser
         connections_per_address_max: config.client.connections_per_address_max as usize,
         loopback_exempt: !config.client.limit_loopback,
         connections_max: server.plan.connections as usize,
-        bounds: shard_limits(config, &server.plan, server.shards),
+        bounds: shard_limits(config, &server.plan),
         read_work_max: READ_WORK_MAX,
         event_work_max: TURN_WORK_MAX,
         credit_pool: server.credit_pool.clone(),

@@ -40,6 +40,7 @@ use crate::shard::ShardChannels;
 use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline;
+use falconer_core::shard::SharedBudgets;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SHARDS_MAX, SUBMIT_RING_BYTES};
 use falconer_wire::zxid::Zxid;
@@ -272,7 +273,7 @@ impl RunningServer {
         http.open(&config, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
-        let mut cores = Vec::new();
+        let (mut cores, budgets) = (Vec::new(), Arc::new(SharedBudgets::default()));
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
             let (queries, kerberos, long_reads) = (queries.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
             let archive = archive.clone();
@@ -301,6 +302,7 @@ impl RunningServer {
                 disk: disk.clone(),
                 recovered: recovered.clone(),
                 config: config.clone(),
+                budgets: budgets.clone(),
                 progress: progress.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply.is_some(),

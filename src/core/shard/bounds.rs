@@ -3,7 +3,7 @@
 
 use falconer_wire::limits;
 
-/// The limits of one shard. Values are in bytes unless the name says otherwise.
+/// The limits of one shard. Those on the bytes of all connections are server-wide if shards share their budgets. Values are in bytes unless the name says otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ShardLimits {
     /// Size of one request of an open session. A larger one is rejected, and its connection closed unless it is a multi.
@@ -34,7 +34,7 @@ pub struct ShardLimits {
     pub watch_bytes_max: usize,
     /// Sessions of the whole server; 0 for no limit. A handshake for one more is closed without a response.
     pub sessions_max: usize,
-    /// Sessions attached through this shard from one address, enforced like `sessions_max`.
+    /// Sessions attached through this server from one address, enforced like `sessions_max`.
     pub sessions_per_address_max: usize,
 }
 

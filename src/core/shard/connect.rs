@@ -63,13 +63,12 @@ impl Shard {
         (conn.timeout_ms, conn.read_only_field) = (timeout_ms, request.read_only_field);
         if session == 0 {
             let (total_max, address_max) = (self.config.bounds.sessions_max, self.config.bounds.sessions_per_address_max);
-            if address_max > 0 && self.sessions.count_from(conn.peer.ip()) >= address_max {
-                return self.close_at_session_limit(conn, format_args!("{address_max} per address"));
-            }
             if total_max > 0 && self.state.session_count() >= total_max {
                 return self.close_at_session_limit(conn, total_max);
             }
-            self.sessions.begin_create(conn);
+            if !self.sessions.begin_create(conn, address_max) {
+                return self.close_at_session_limit(conn, format_args!("{address_max} per address"));
+            }
             let params = SessionParams { timeout_ms, password: conn.entropy };
             return self.submit(conn, 0, op::CREATE_SESSION, &params.encode(), &[], cost::WRITE);
         }

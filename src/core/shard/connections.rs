@@ -11,6 +11,7 @@ use crate::handoff::message::ToSequencer;
 use falconer_wire::limits::SMALL_SHARE;
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 /// How long queued bytes may stay over their limit before the largest connections are closed.
 const MEMORY_GRACE_MS: u64 = 1000;
@@ -199,35 +200,60 @@ impl Shard {
 
     // ---- memory
 
+    /// Publishes this shard's use of the server-wide budgets, and lowers its limits to what the other shards leave.
+    pub(super) fn exchange_usage(&mut self) {
+        let usage = self.conns.usage();
+        if self.budgets.exchange(usage.unparsed_bytes, usage.queued_bytes, self.watches().bytes() as u64) {
+            let bounds = &mut Arc::make_mut(&mut self.config).bounds;
+            bounds.unparsed_bytes_max = self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
+            bounds.queued_bytes_max = self.budgets.queued.available() as usize;
+            bounds.watch_bytes_max = self.budgets.watches.available() as usize;
+        }
+    }
+
     /// Enforces the shared limit on partially received requests by closing the connection with the largest.
     pub(super) fn enforce_unparsed_limit(&mut self, conn: &mut ClientConn) {
-        let (total, limit) = (self.conns.usage().unparsed_bytes + conn.unparsed() as u64, self.config.bounds.unparsed_bytes_max);
-        if total <= limit as u64 || conn.unparsed() as u64 <= SMALL_SHARE || conn.paused {
+        let total = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
+        if total <= self.config.bounds.unparsed_bytes_max as u64 || conn.unparsed() as u64 <= SMALL_SHARE || conn.paused {
             return;
         }
-        let close = |shard: &mut Shard, conn: &mut ClientConn| {
-            let own = conn.unparsed();
-            let reason = format_args!("partial request of {own} bytes; the total of {total} exceeds unparsed_bytes_max ({limit})");
-            shard.close_at_limit(conn, ClientLimit::Unparsed, reason);
-        };
         match self.conns.largest(ClientConn::unparsed).filter(|(bytes, _)| *bytes > conn.unparsed()) {
-            Some((_, id)) => self.with_conn(id, close),
-            None => close(self, conn),
+            Some((_, id)) => self.with_conn(id, Shard::close_at_unparsed_limit),
+            None => self.close_at_unparsed_limit(conn),
         }
+    }
+
+    /// Enforces that limit for connections that have stopped sending, because it falls when another shard needs memory.
+    pub(super) fn shed_unparsed(&mut self) {
+        let mut total = self.conns.usage().unparsed_bytes;
+        let partial_bytes = |conn: &ClientConn| if conn.paused { 0 } else { conn.unparsed() };
+        while self.budgets.unparsed.available() < self.budgets.unparsed.total
+            && total > self.config.bounds.unparsed_bytes_max as u64
+            && let Some((own, id)) = self.conns.largest(partial_bytes).filter(|(own, _)| *own as u64 > SMALL_SHARE)
+        {
+            total -= own as u64;
+            self.with_conn(id, Shard::close_at_unparsed_limit);
+        }
+    }
+
+    fn close_at_unparsed_limit(&mut self, conn: &mut ClientConn) {
+        let (own, limit) = (conn.unparsed(), self.budgets.unparsed.total);
+        let reason = format_args!("partial request of {own} bytes; the total exceeds unparsed_bytes_max ({limit})");
+        self.close_at_limit(conn, ClientLimit::Unparsed, reason);
     }
 
     /// Enforces the shared limit on unread responses. If it stays exceeded for `MEMORY_GRACE_MS`, closes the largest connections.
     pub(super) fn enforce_queued_limit(&mut self) {
-        let (mut total, limit) = (self.conns.usage().queued_bytes, self.config.bounds.queued_bytes_max as u64);
+        let (mut total, limit) = (self.conns.usage().queued_bytes, self.budgets.queued.total);
         let since_ms = self.queued_limit_reached_ms.take().unwrap_or(self.now_ms);
-        if total < limit {
+        if total < self.budgets.queued.available() {
             return;
         }
         if self.now_ms - since_ms < MEMORY_GRACE_MS {
             self.queued_limit_reached_ms = Some(since_ms);
             return;
         }
-        while total > limit / 8 * 7
+        while total > self.budgets.queued.retained(limit / 8 * 7)
             && let Some((own, id)) = self.conns.largest(ClientConn::queued).filter(|(own, _)| *own as u64 > SMALL_SHARE)
         {
             total -= own as u64;

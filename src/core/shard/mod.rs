@@ -12,6 +12,7 @@ mod audit;
 mod authenticate;
 mod backlog;
 pub mod bounds;
+mod budgets;
 mod client_limit;
 mod commit;
 mod config;
@@ -45,6 +46,8 @@ mod submits;
 mod watch_delivery;
 
 pub use actions::ShardAction;
+#[doc(hidden)]
+pub use budgets::SharedBudgets;
 pub use config::{ConnectionCounts, ShardConfig};
 pub use credit::CreditPool;
 pub use inspect::{NodeWatcher, WatchPage, WatchSample};
@@ -87,6 +90,7 @@ pub struct Shard {
     queued_limit_reached_ms: Option<u64>,
     kerberos_tokens_in_flight: usize,
 
+    budgets: budgets::ShardBudgets,
     conns: connection_table::ConnectionTable,
     handshakes: handshakes::Handshakes,
     sessions: session_table::SessionTable,
@@ -109,7 +113,14 @@ pub struct Shard {
 }
 
 impl Shard {
-    pub fn new(mut config: ShardConfig, state: Arc<TreeView>) -> Shard {
+    /// Creates a shard that has the budgets in `config.bounds` to itself.
+    pub fn new(config: ShardConfig, state: Arc<TreeView>) -> Shard {
+        Shard::with_budgets(config, state, Arc::default())
+    }
+
+    /// Creates a shard that shares those budgets with the others that have the same `budgets`.
+    #[doc(hidden)]
+    pub fn with_budgets(mut config: ShardConfig, state: Arc<TreeView>, budgets: Arc<SharedBudgets>) -> Shard {
         let configured_frame_bytes = config.bounds.frame_bytes_max;
         config.bounds.frame_bytes_max = configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
         Shard {
@@ -128,9 +139,10 @@ impl Shard {
             outstanding_elsewhere: 0,
             queued_limit_reached_ms: None,
             kerberos_tokens_in_flight: 0,
+            budgets: budgets::ShardBudgets::new(budgets.clone(), &config.bounds),
             conns: Default::default(),
             handshakes: Default::default(),
-            sessions: Default::default(),
+            sessions: session_table::SessionTable::new(budgets),
             login_throttle: Default::default(),
             rates: Default::default(),
             scheduler: scheduler::Scheduler::new(config.credit_pool.clone()),
@@ -161,6 +173,7 @@ impl Shard {
         self.metrics.begin_iteration(now_us);
         self.scheduler.begin_iteration(self.now_ms);
         self.delivery.begin_iteration();
+        self.exchange_usage();
     }
 
     /// Resumes waiting connections within this iteration's budget. Call after moving submits into the ring.
@@ -209,6 +222,7 @@ impl Shard {
         self.unpark_handshakes();
         self.sessions.expire_read_only(&self.conns, now_ms).into_iter().for_each(|id| self.with_conn(id, Shard::close));
         self.login_throttle.tidy(now_ms);
+        self.shed_unparsed();
         self.enforce_queued_limit();
         self.tick_readers();
         // The pings of a waiting connection may be queued behind its delayed request.
@@ -244,6 +258,7 @@ impl Shard {
     /// Ends a loop iteration after its responses have been sent.
     pub fn end_turn(&mut self, now_us: u64) {
         self.metrics.end_iteration(now_us);
+        self.exchange_usage();
     }
 
     /// Returns whether connections are waiting for capacity.

@@ -1,24 +1,26 @@
 //! The sessions of one shard: their connections, their number per client address, and their activity. The sequencer decides when they
 //! expire.
 
+use super::budgets::SharedBudgets;
 use super::conn::{ClientConn, ConnPhase};
 use super::connection_table::ConnectionTable;
 use crate::conn_id::ConnId;
 use crate::id_map::IdMap;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct SessionTable {
     /// The open connection of each session.
     conns: IdMap<i64, ConnId>,
-    /// Live sessions that attached through this shard. Entries outlive their connections, so that a client cannot evade the limit per
-    /// address by disconnecting.
-    addresses: IdMap<i64, IpAddr>,
+    /// Live sessions that attached through this shard. They count for their address until they end, so that a client cannot evade the
+    /// limit per address by disconnecting.
+    attached: IdMap<i64, ()>,
     /// Connections whose new session is in the pipeline. It is created even if the connection closes.
     creating: BTreeMap<ConnId, IpAddr>,
-    /// Number of entries in `addresses` and `creating` per address. None is 0.
-    per_address: BTreeMap<IpAddr, usize>,
+    /// Counts `attached` and `creating` per address, together with those of the other shards.
+    shared: Arc<SharedBudgets>,
     /// Connections that have `touched` set: they were active since the last report to the sequencer.
     touched: Vec<ConnId>,
     /// Read-only connections. No leader tracks their sessions.
@@ -26,36 +28,41 @@ pub(super) struct SessionTable {
 }
 
 impl SessionTable {
+    pub fn new(shared: Arc<SharedBudgets>) -> SessionTable {
+        SessionTable { shared, ..SessionTable::default() }
+    }
+
     pub fn conn_of(&self, session: i64) -> Option<ConnId> {
         self.conns.get(&session).copied()
     }
 
-    pub fn count_from(&self, address: IpAddr) -> usize {
-        self.per_address.get(&address.to_canonical()).copied().unwrap_or(0)
-    }
-
     pub fn attach(&mut self, conn: &ClientConn) {
         self.conns.insert(conn.session, conn.id);
-        self.set_address(conn.session, conn.peer.ip().to_canonical());
+        self.attached.insert(conn.session, ());
+        self.shared.sessions().insert(conn.session, conn.peer.ip().to_canonical());
     }
 
-    /// Counts the session that the connection has requested, until [`SessionTable::end_create`].
-    pub fn begin_create(&mut self, conn: &ClientConn) {
-        let address = conn.peer.ip().to_canonical();
+    /// Counts the session that the connection has requested, until [`SessionTable::end_create`]. Returns false instead if its address has
+    /// `address_max` sessions, unless that is 0.
+    pub fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
+        let (address, mut sessions) = (conn.peer.ip().to_canonical(), self.shared.sessions());
+        if address_max > 0 && sessions.count(address) >= address_max {
+            return false;
+        }
         self.creating.insert(conn.id, address);
-        *self.per_address.entry(address).or_default() += 1;
+        sessions.increment(address);
+        true
     }
 
     /// Records the outcome of the connection's request for a session, if it has one in flight.
     pub fn end_create(&mut self, conn: ConnId, created: Option<i64>) {
         let Some(address) = self.creating.remove(&conn) else { return };
-        self.decrement(address);
-        created.into_iter().for_each(|session| self.set_address(session, address));
-    }
-
-    fn set_address(&mut self, session: i64, address: IpAddr) {
-        *self.per_address.entry(address).or_default() += 1;
-        self.addresses.insert(session, address).into_iter().for_each(|previous| self.decrement(previous));
+        let mut sessions = self.shared.sessions();
+        sessions.decrement(address);
+        if let Some(session) = created {
+            self.attached.insert(session, ());
+            sessions.insert(session, address);
+        }
     }
 
     pub fn detach(&mut self, conn: &ClientConn) {
@@ -65,20 +72,16 @@ impl SessionTable {
     }
 
     pub fn on_session_ended(&mut self, session: i64) {
-        self.addresses.remove(&session).into_iter().for_each(|address| self.decrement(address));
-    }
-
-    fn decrement(&mut self, address: IpAddr) {
-        let count = self.per_address.get_mut(&address).expect("every session is counted");
-        *count -= 1;
-        if *count == 0 {
-            self.per_address.remove(&address);
+        if self.attached.remove(&session).is_some() {
+            self.shared.sessions().remove(session);
         }
     }
 
-    /// Forgets the addresses of all sessions, because the tree was replaced.
+    /// Forgets the addresses of this shard's sessions, because the tree was replaced.
     pub fn clear_addresses(&mut self) {
-        (self.addresses, self.creating, self.per_address) = Default::default();
+        let mut sessions = self.shared.sessions();
+        std::mem::take(&mut self.attached).into_keys().for_each(|session| sessions.remove(session));
+        std::mem::take(&mut self.creating).into_values().for_each(|address| sessions.decrement(address));
     }
 
     /// Records that the connection's client is alive.
@@ -113,7 +116,7 @@ impl SessionTable {
     }
 
     pub fn assert_invariants(&self, conns: &ConnectionTable) {
-        assert_eq!(self.per_address.values().sum::<usize>(), self.addresses.len() + self.creating.len());
+        assert!(self.shared.sessions().creating() >= self.creating.len());
         for (session, id) in &self.conns {
             assert_eq!(conns.get(*id).map(|conn| (conn.session, conn.phase)), Some((*session, ConnPhase::Open)));
         }
