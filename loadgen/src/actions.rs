@@ -54,7 +54,7 @@ impl<'a> ActionSchedule<'a> {
             command.args(["-c", &action.command]).stdin(Stdio::null()).stdout(std::io::stderr());
             let child = command.spawn();
             if let Err(error) = &child {
-                eprintln!("falconer-loadgen: --at {:?}: cannot start the command: {error}", action.at);
+                crate::output::warn(format_args!("--at {:?}: cannot start the command: {error}", action.at));
             }
             let done = ActionResult { command: action.command.clone(), at_s: elapsed.as_secs_f64(), exit: None, recovery_s: None };
             self.started.push((done, child.ok()));

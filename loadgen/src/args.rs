@@ -34,7 +34,9 @@ impl Arguments {
         let mut arguments = Arguments::parse();
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
-            Some(Command::List { .. } | Command::Merge { .. } | Command::Tune(_) | Command::Scale(_)) => return Ok(arguments),
+            Some(Command::List { .. } | Command::Man { .. } | Command::Merge { .. } | Command::Tune(_) | Command::Scale(_)) => {
+                return Ok(arguments);
+            }
             Some(Command::Compare(compare)) => &mut compare.target,
             Some(Command::Fill(fill)) => &mut fill.target,
             Some(Command::Clean { target, .. }) => target,
@@ -51,6 +53,11 @@ pub enum Command {
     /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
     Compare(CompareArgs),
+    /// Generate the man pages.
+    Man {
+        /// Output directory. Receives falconer-loadgen.1 and one page per command.
+        directory: PathBuf,
+    },
     /// Combine the saved reports of generators that ran with the same --start-at.
     Merge {
         /// Reports written with --save or --json.

@@ -25,7 +25,8 @@ pub struct SideReports {
 /// Returns the median, minimum and maximum.
 fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
     values.sort_by(f64::total_cmp);
-    Some((*values.get(values.len() / 2)?, *values.first()?, *values.last()?))
+    let (min, max) = (*values.first()?, *values.last()?);
+    Some((values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]), min, max))
 }
 
 /// A compared quantity: its name, accessor and formatter.
@@ -167,7 +168,7 @@ mod tests {
         let sides = [side("A", &[400.0, 200.0, 100.0, 50.0]), side("B", &[800.0, 404.0, 199.0, 100.0])];
         let text = text(&sides);
         assert!(text.starts_with("B relative to A: ops/s 2.00 times"), "{text}");
-        assert!(text.contains("B / A") && text.contains("200 (50 to 400)") && text.contains("**2.00x**"), "{text}");
+        assert!(text.contains("B / A") && text.contains("150 (50 to 400)") && text.contains("**2.00x**"), "{text}");
         let equal = [side("A", &[400.0, 200.0, 100.0]), side("B", &[390.0, 210.0, 99.0])];
         assert_eq!(verdicts(&equal), ["B and A: no significant difference in 3 rounds"]);
         assert!(verdicts(&[side("A", &[1.0]), side("B", &[9.0])])[0].contains("one round"));

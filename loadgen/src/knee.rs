@@ -8,8 +8,6 @@ use crate::report::{CurvePoint, Report};
 
 /// Default starting rate.
 pub const FIRST_RATE: f64 = 1000.0;
-/// A rate is sustained only if throughput reaches this fraction of it.
-const REACHED: f64 = 0.97;
 const DOUBLINGS_MAX: usize = 20;
 /// Bisection steps between the highest sustained rate and the lowest failed one.
 const HALVINGS: usize = 4;
@@ -88,7 +86,7 @@ fn failure_reasons(rate: f64, gates: &Gates, report: &Report) -> String {
     if report.unsent > 0 {
         why.push(format!("{} unsent", report.unsent));
     }
-    if report.ops_per_s < REACHED * rate {
+    if report.fell_behind(rate) {
         why.push(format!("{:.0}/s completed", report.ops_per_s));
     }
     why.join(", ")

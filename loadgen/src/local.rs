@@ -165,7 +165,7 @@ impl Drop for ServerProcess {
             let _ = child.kill().and_then(|()| child.wait());
         }
         if let Err(error) = fs::remove_dir_all(&self.dir) {
-            eprintln!("falconer-loadgen: cannot delete {}: {error}", self.dir.display());
+            crate::output::warn(format_args!("cannot delete {}: {error}", self.dir.display()));
         }
     }
 }

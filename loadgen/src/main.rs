@@ -27,6 +27,7 @@ mod knee;
 mod local;
 mod meter;
 mod operation;
+mod output;
 mod plan;
 mod process;
 mod progress;
@@ -45,9 +46,11 @@ mod workload;
 use args::{Arguments, Command, OutputArgs, RunArgs};
 use arrivals::{RateStep, Schedule};
 use background::{BackgroundCommand, RunningCommand};
+use clap::CommandFactory;
 use compare::SideReports;
 use falconer_loadgen::content;
 use gates::Gates;
+use output::{print, print_line, warn};
 use plan::{PlanError, RunObserver, RunPlan};
 use progress::ProgressDisplay;
 use report::{JointRun, MemoryUnit, Report, RunEnvironment};
@@ -59,10 +62,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 fn main() -> ExitCode {
+    let status = run_command();
+    if status == ExitCode::SUCCESS && output::has_failed() { ExitCode::from(2) } else { status }
+}
+
+fn run_command() -> ExitCode {
     let arguments = match Arguments::read() {
         Ok(arguments) => arguments,
         Err(error) => {
-            eprintln!("falconer-loadgen: {error}");
+            warn(error);
             return ExitCode::from(2);
         }
     };
@@ -72,13 +80,14 @@ fn main() -> ExitCode {
         let registered = signal_hook::flag::register_conditional_shutdown(signal, 2, interrupted.clone())
             .and_then(|_| signal_hook::flag::register(signal, interrupted.clone()));
         if let Err(error) = registered {
-            eprintln!("falconer-loadgen: cannot install signal handlers: {error}");
+            warn(format_args!("cannot install signal handlers: {error}"));
             return ExitCode::from(2);
         }
     }
     let result = match &arguments.command {
         None => run(&arguments.run, &interrupted).map(|report| (report, &arguments.run.output)),
         Some(Command::List { workload }) => return list(workload.as_deref()),
+        Some(Command::Man { directory }) => return exit_code(write_man_pages(directory)),
         Some(Command::Compare(options)) => return compare(options, &interrupted),
         Some(Command::Merge { reports, output }) => merge(reports).map(|report| (report, output)),
         Some(Command::Tune(options)) => return exit_code(tune::tune(options, &interrupted)),
@@ -93,7 +102,7 @@ fn main() -> ExitCode {
 }
 
 fn failed(error: &PlanError) -> ExitCode {
-    eprintln!("falconer-loadgen: {error}");
+    warn(error);
     ExitCode::from(if matches!(error, PlanError::Incorrect(_)) { 1 } else { 2 })
 }
 
@@ -103,6 +112,11 @@ fn exit_code(result: Result<(), PlanError>) -> ExitCode {
 
 fn unusable(path: &Path, error: &dyn std::fmt::Display) -> PlanError {
     PlanError::Refused(format!("{}: {error}", path.display()))
+}
+
+fn write_man_pages(directory: &Path) -> Result<(), PlanError> {
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Arguments::command(), directory));
+    written.map_err(|error| unusable(directory, &error))
 }
 
 fn read_report(path: &Path) -> Result<Report, PlanError> {
@@ -118,9 +132,9 @@ fn merge(files: &[PathBuf]) -> Result<Report, PlanError> {
 /// Prints the report, writes the output files and evaluates the conditions. Returns the exit status.
 fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError> {
     match (output.json, output.quiet) {
-        (true, _) => println!("{}", report.to_json()),
-        (false, true) => println!("{}", report::one_line(report)),
-        (false, false) => print!("{}", report::screen(report)),
+        (true, _) => print_line(report.to_json()),
+        (false, true) => print_line(report::one_line(report)),
+        (false, false) => print(report::screen(report)),
     }
     type Format = fn(&Report) -> String;
     let files: [(&Option<PathBuf>, Format); 5] = [
@@ -137,7 +151,7 @@ fn publish_report(report: &Report, output: &OutputArgs) -> Result<u8, PlanError>
     if let Some(path) = &output.baseline {
         failures.extend(gates::regressions(report, &read_report(path)?, f64::from(output.tolerance) / 100.0));
     }
-    failures.iter().for_each(|text| eprintln!("falconer-loadgen: FAILED {text}"));
+    failures.iter().for_each(|text| warn(format_args!("FAILED {text}")));
     Ok(match (report.is_clean(), failures.is_empty()) {
         (false, _) => 1,
         (true, false) => 3,
@@ -149,17 +163,17 @@ fn list(workload: Option<&str>) -> ExitCode {
     let Some(word) = workload else {
         for word in WorkloadSpec::built_in_names() {
             let (_, spec) = WorkloadSpec::find(word).expect("it is built in");
-            println!("{word:18} {}", spec.about);
+            print_line(format_args!("{word:18} {}", spec.about));
         }
         return ExitCode::SUCCESS;
     };
     match WorkloadSpec::text(word) {
         Some(text) => {
-            print!("{text}");
+            print(text);
             ExitCode::SUCCESS
         }
         None => {
-            eprintln!("falconer-loadgen: unknown workload {word:?}");
+            warn(format_args!("unknown workload {word:?}"));
             ExitCode::from(2)
         }
     }
@@ -215,32 +229,32 @@ fn find_max(
 
 /// Runs the `compare` command and returns its exit status.
 fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
-    match compare_sides(options, interrupted) {
+    let runs = u64::from(options.rounds) * options.sides.len() as u64;
+    match ProgressDisplay::new(true).with_bar("runs", runs, |live| compare_sides(options, live, interrupted)) {
         Ok(sides) => {
-            print!("{}", compare::text(&sides));
+            print(compare::text(&sides));
             if let Some(path) = &options.html
                 && let Err(error) = std::fs::write(path, report::compare_html(&sides))
             {
                 return failed(&PlanError::Refused(format!("cannot write {}: {error}", path.display())));
             }
-            compare::generator_warning(&sides).iter().for_each(|why| println!("\n{why}"));
+            compare::generator_warning(&sides).iter().for_each(|why| print_line(format_args!("\n{why}")));
             let all = || sides.iter().flat_map(|side| &side.reports);
             let examples = all().flat_map(|report| &report.examples);
-            examples.take(5).for_each(|example| println!("wrong: {example}"));
+            examples.take(5).for_each(|example| print_line(format_args!("wrong: {example}")));
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
         Err(error) => failed(&error),
     }
 }
 
-fn compare_sides(options: &args::CompareArgs, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
+fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Vec<SideReports>, PlanError> {
     let (name, spec) = spec_of(&options.workload, &options.load)?;
     if let Some(BackgroundCommand { side, .. }) =
         options.during.iter().find(|during| options.sides.iter().all(|side| side.name != during.side))
     {
         return Err(PlanError::Refused(format!("--during: no service is named {side}")));
     }
-    let mut live = ProgressDisplay::new(true);
     let mut sides: Vec<SideReports> =
         options.sides.iter().map(|side| SideReports { name: side.name.clone(), reports: Vec::new() }).collect();
     for round in 0..options.rounds {
@@ -265,13 +279,14 @@ fn compare_sides(options: &args::CompareArgs, interrupted: &AtomicBool) -> Resul
             };
             let background = options.during.iter().filter(|during| during.side == side.name);
             let background = background.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
-            let report = match run_once(&name, &plan, &mut live, interrupted) {
+            let report = match run_once(&name, &plan, live, interrupted) {
                 // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),
                 report => report?,
             };
             background.into_iter().try_for_each(RunningCommand::stop).map_err(PlanError::Refused)?;
             live.note(&format!("{} {}: {}", side.name, round + 1, report::one_line(&report)));
+            live.advance(1);
             reports.reports.push(report);
         }
         if interrupted.load(Ordering::Relaxed) {
@@ -285,7 +300,7 @@ fn compare_sides(options: &args::CompareArgs, interrupted: &AtomicBool) -> Resul
 fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let header = RunEnvironment::collect(plan.target, plan.load.seed).map_err(PlanError::Refused)?;
     let plan = &RunPlan { responsive_servers: header.responsive_servers(plan.target), ..plan.clone() };
-    let findings = plan.execute(&mut RunObserver { on_row: &mut |row| live.row(row), interrupted })?;
+    let findings = plan.execute(&mut RunObserver { display: live, interrupted })?;
     live.end();
     let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
     let mut report = Report::new(name, title(name, plan, &header), header, &findings.measured, extra);
@@ -314,7 +329,7 @@ fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment) -> String {
 fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let header = RunEnvironment::collect(&options.target, 0).map_err(PlanError::Refused)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
-    let measured = plan::fill(options, &mut RunObserver { on_row: &mut |row| live.row(row), interrupted })?;
+    let measured = plan::fill(options, &mut RunObserver { display: &mut live, interrupted })?;
     live.end();
     let title = format!(
         "fill on {}: {} nodes of {} B, {} connections x {} outstanding",

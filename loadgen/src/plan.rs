@@ -11,6 +11,7 @@ use crate::content::{Directories, NodePaths, SizeDistribution};
 use crate::control::{ControlClient, ControlError};
 use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, SecondStats, run};
 use crate::process::ProcessMonitor;
+use crate::progress::ProgressDisplay;
 use crate::server::Server;
 use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
@@ -58,9 +59,9 @@ impl PlanError {
     }
 }
 
-/// The progress callback and interrupt flag of a run.
+/// The progress display and interrupt flag of a run.
 pub struct RunObserver<'a> {
-    pub on_row: &'a mut dyn FnMut(&SecondStats),
+    pub display: &'a mut ProgressDisplay,
     pub interrupted: &'a AtomicBool,
 }
 
@@ -172,11 +173,12 @@ fn ensure_file_limit(connections: u32, threads: u32) -> Result<(), PlanError> {
 fn run_unmeasured<W: Workload>(
     target: &TargetArgs,
     workers: Vec<(WorkerSettings, W)>,
+    on_row: &mut dyn FnMut(&SecondStats),
     interrupted: &AtomicBool,
 ) -> Result<RunMeasurements, RunError> {
     let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: target.limit };
     let monitor = ProcessMonitor::default();
-    run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row: &mut |_| {}, interrupted })
+    run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row, interrupted })
 }
 
 impl RunPlan<'_> {
@@ -231,7 +233,7 @@ impl RunPlan<'_> {
     }
 
     fn run_load(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
-        self.prefill(observer.interrupted)?;
+        self.prefill(observer)?;
         let mut measured = match self.spec.recipe {
             Recipe::Mix => self.measure(|plan, part| Mix::new(plan.mix(part)), observer)?,
             Recipe::Idle => self.measure(|_, _| Idle, observer)?,
@@ -256,7 +258,7 @@ impl RunPlan<'_> {
         Ok(RunResult { measured, checked_at_end })
     }
 
-    fn prefill(&self, interrupted: &AtomicBool) -> Result<(), PlanError> {
+    fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
         let spec = self.spec;
         if spec.keys == 0 && spec.population == 0 {
             return Ok(());
@@ -267,7 +269,10 @@ impl RunPlan<'_> {
             let (keys, numbers) = (partition(spec.keys, part, parts), partition(spec.connections, part, parts));
             (settings, Fill::new(self.paths(), spec.size.clone(), keys, numbers, spec.population).with_access(self.access()))
         };
-        let filled = run_unmeasured(self.target, (0..parts).map(worker).collect(), interrupted)?;
+        let nodes = u64::from(spec.keys) + u64::from(spec.population) * u64::from(spec.connections);
+        let filled = observer.display.with_bar("setup", nodes, |display| {
+            run_unmeasured(self.target, (0..parts).map(worker).collect(), &mut |row| display.advance(row.ops), observer.interrupted)
+        })?;
         match filled.tally.examples.first() {
             Some(example) => Err(PlanError::Prefill(example.clone())),
             None if filled.ended_early.is_some() => Err(RunError::Interrupted.into()),
@@ -357,8 +362,8 @@ impl RunPlan<'_> {
             security: self.target.security.clone(),
         };
         let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
-        let RunObserver { on_row, interrupted } = observer;
-        let mut hooks = RunHooks { monitor: &monitor, actions: self.actions, on_row: *on_row, interrupted };
+        let RunObserver { display, interrupted } = observer;
+        let mut hooks = RunHooks { monitor: &monitor, actions: self.actions, on_row: &mut |row| display.row(row), interrupted };
         run((0..parts).map(worker).collect(), phases, &mut hooks)
     }
 
@@ -381,7 +386,7 @@ impl RunPlan<'_> {
             let settings = self.worker_settings((part as u32, parts), connections, PIPELINED.1);
             (settings, FinalCheck::new(self.paths(), self.spec.size.clone(), ledger))
         };
-        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), &AtomicBool::new(false))?;
+        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), &mut |_| {}, &AtomicBool::new(false))?;
         measured.tally.add_violations(&swept.tally);
         Ok(Some(swept.tally.count()))
     }
@@ -400,9 +405,14 @@ pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMea
     };
     let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: options.target.limit };
     let monitor = ProcessMonitor { servers: options.target.server_pids.clone(), ..ProcessMonitor::default() };
-    let RunObserver { on_row, interrupted } = observer;
-    let mut hooks = RunHooks { monitor: &monitor, actions: &[], on_row: *on_row, interrupted };
-    Ok(run((0..options.threads).map(worker).collect(), phases, &mut hooks)?)
+    observer.display.with_bar("nodes", options.nodes.into(), |display| {
+        let mut on_row = |row: &SecondStats| {
+            display.row(row);
+            display.advance(row.ops);
+        };
+        let mut hooks = RunHooks { monitor: &monitor, actions: &[], on_row: &mut on_row, interrupted: observer.interrupted };
+        Ok(run((0..options.threads).map(worker).collect(), phases, &mut hooks)?)
+    })
 }
 
 #[cfg(test)]

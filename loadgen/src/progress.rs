@@ -1,47 +1,99 @@
-//! Per-second progress on standard error, shown only if that is a terminal.
+//! Progress on standard error, shown only if that is a terminal: lines of results, and below them a bar for work of a known size.
 
 use crate::coordinator::SecondStats;
 use crate::report::{si, us_text};
 use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+const BAR_WIDTH: usize = 30;
+const CLEAR_LINE: &str = "\r\x1b[K";
+
+struct ProgressBar {
+    label: &'static str,
+    done: u64,
+    total: u64,
+    started: Instant,
+}
+
+impl ProgressBar {
+    fn text(&self, elapsed: Duration) -> String {
+        let share = (self.done as f64 / self.total.max(1) as f64).min(1.0);
+        let bar = "█".repeat((share * BAR_WIDTH as f64) as usize);
+        let left = if self.done > 0 { format!(", {:.0} s left", elapsed.as_secs_f64() * (1.0 - share) / share) } else { String::new() };
+        format!("{} {bar:░<BAR_WIDTH$} {} of {}{left}", self.label, si(self.done as f64), si(self.total as f64))
+    }
+}
 
 /// The progress display.
 pub struct ProgressDisplay {
     shown: bool,
-    any: bool,
+    has_rows: bool,
+    /// Nested bars, outermost first. The last one is shown.
+    bars: Vec<ProgressBar>,
 }
 
 impl ProgressDisplay {
     /// `wanted` is false for quiet or JSON output.
     pub fn new(wanted: bool) -> ProgressDisplay {
-        ProgressDisplay { shown: wanted && std::io::stderr().is_terminal(), any: false }
+        ProgressDisplay { shown: wanted && std::io::stderr().is_terminal(), has_rows: false, bars: Vec::new() }
+    }
+
+    /// Writes `lines` above the bar.
+    fn draw(&self, lines: &str) {
+        if self.shown {
+            let bar = self.bars.last().map_or(String::new(), |bar| bar.text(bar.started.elapsed()));
+            // Ignore errors: the terminal may have been closed.
+            let _ = write!(std::io::stderr(), "{CLEAR_LINE}{lines}{bar}");
+        }
+    }
+
+    /// Shows a bar of `total` steps while `work` runs.
+    pub fn with_bar<T>(&mut self, label: &'static str, total: u64, work: impl FnOnce(&mut ProgressDisplay) -> T) -> T {
+        self.bars.push(ProgressBar { label, done: 0, total, started: Instant::now() });
+        self.draw("");
+        let result = work(self);
+        self.bars.pop();
+        self.draw("");
+        result
+    }
+
+    pub fn advance(&mut self, steps: u64) {
+        self.bars.last_mut().into_iter().for_each(|bar| bar.done += steps);
+        self.draw("");
     }
 
     /// Prints the result of one of several runs.
     pub fn note(&self, text: &str) {
-        if self.shown {
-            let _ = writeln!(std::io::stderr(), "{text}");
-        }
+        self.draw(&format!("{text}\n"));
     }
 
     /// Prints the stats of a completed second.
     pub fn row(&mut self, row: &SecondStats) {
-        if !self.shown {
-            return;
-        }
-        self.any = true;
+        self.has_rows = true;
         let (p50, p99, max) = (us_text(row.p50_us), us_text(row.p99_us), us_text(row.max_us));
         let mut line = format!("{:4} s  {:>8} ops/s  p50 {p50:>8}  p99 {p99:>8}  max {max:>8}", row.second + 1, si(row.ops as f64));
         if row.wrong + row.disconnects > 0 {
             line += &format!("  {} errors, {} connections lost", row.wrong, row.disconnects);
         }
-        // Ignore errors: the terminal may have been closed.
-        let _ = writeln!(std::io::stderr(), "{line}");
+        self.note(&line);
     }
 
     /// Prints a blank line between the progress and the report.
     pub fn end(&mut self) {
-        if std::mem::take(&mut self.any) {
-            eprintln!();
+        if std::mem::take(&mut self.has_rows) {
+            self.note("");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bar_estimates_the_time_left() {
+        let bar = |done| ProgressBar { label: "setup", done, total: 30_000, started: Instant::now() }.text(Duration::from_secs(4));
+        assert_eq!(bar(10_000), format!("setup {}{} 10.0k of 30.0k, 8 s left", "█".repeat(10), "░".repeat(20)));
+        assert!(bar(0).ends_with("░ 0 of 30.0k") && bar(40_000).ends_with("█ 40.0k of 30.0k, 0 s left"));
     }
 }

@@ -5,14 +5,13 @@
 
 use crate::args::{LoadArgs, ScaleArgs};
 use crate::local::{LocalBench, Settings};
+use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
-use crate::report::{Report, one_line, si, us_text};
+use crate::report::{Report, SATURATED_PERCENT, one_line, si, us_text};
 use falconer_cli::markdown_table;
 use std::sync::atomic::AtomicBool;
 
-/// A thread or a set of CPUs that is busy for this percentage of the time is saturated.
-const SATURATED_PERCENT: f64 = 85.0;
 const PROJECTED_SHARDS: [u32; 5] = [4, 8, 16, 32, 64];
 /// The threads of the pipeline and of the apply stage.
 const SERIAL_THREADS: u32 = 2;
@@ -45,6 +44,11 @@ impl Stage {
     fn name(self) -> &'static str {
         STAGES[self as usize].1
     }
+}
+
+/// Returns whether this is the name of a Falconer thread that requests wait for.
+pub fn serves_requests(thread: &str) -> bool {
+    Stage::of(thread, 0) != Stage::Background
 }
 
 /// The median run with one number of shards.
@@ -155,33 +159,41 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
     // Every run has its own server, so there is no need to delete the nodes.
     let load = LoadArgs { keep: true, ..options.load.clone() };
     let workloads = options.workloads.iter().map(|name| crate::spec_of(name, &load)).collect::<Result<Vec<_>, _>>()?;
-    let (bench, live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
+    let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
     let mut counts = if options.shards.is_empty() { default_shards(bench.cpus) } else { options.shards.clone() };
     counts.sort_unstable();
     counts.dedup();
     for (number, workload) in workloads.iter().enumerate() {
         let mut runs = vec![Vec::new(); counts.len()];
-        for _ in 0..options.rounds {
-            for (shards, reports) in counts.iter().zip(&mut runs) {
+        live.with_bar("runs", u64::from(options.rounds) * counts.len() as u64, |live| {
+            for (at, shards) in (0..options.rounds).flat_map(|_| counts.iter().enumerate()) {
                 let report = bench.run(&bench.start(&settings(*shards))?, workload, &load, None)?;
                 if report.ops == 0 {
                     return Err(PlanError::Refused(format!("the workload {} completed no operations", workload.0)));
                 }
                 live.note(&format!("shards {shards}, {}", one_line(&report)));
-                reports.push(report);
+                live.advance(1);
+                runs[at].push(report);
             }
-        }
+            Ok(())
+        })?;
         let points: Vec<Point> =
             counts.iter().zip(runs).map(|(shards, runs)| Point { shards: *shards, report: Report::median(runs) }).collect();
         if number == 0 {
-            println!("{}\nRounds: {}. Each row is the run with the median throughput.", bench.describe(&points[0].report), options.rounds);
+            print_line(format_args!(
+                "{}\nRounds: {}. Each row is the run with the median throughput.",
+                bench.describe(&points[0].report),
+                options.rounds
+            ));
         }
         let (name, spec) = workload;
-        println!("\n## {name}: {} connections x {} outstanding, {}\n", spec.connections, spec.outstanding, spec.size);
-        print!("{}", tables(&points, bench.cpus));
+        print_line(format_args!("\n## {name}: {} connections x {} outstanding, {}\n", spec.connections, spec.outstanding, spec.size));
+        print(tables(&points, bench.cpus));
     }
-    println!("\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.");
-    println!("A projection assumes a core for every thread, the measured CPU time per operation, and no limit in the disk or the network.");
+    print_line("\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.");
+    print_line(
+        "A projection assumes a core for every thread, the measured CPU time per operation, and no limit in the disk or the network.",
+    );
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use crate::args::{LoadArgs, TuneArgs};
 use crate::arrivals::{RateStep, Schedule};
 use crate::knee;
 use crate::local::{LocalBench, Settings, profile_text};
+use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::si;
@@ -143,7 +144,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     if options.output.is_dir() || options.output.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()) {
         return Err(PlanError::Refused(format!("--output {}: expected a file in an existing directory", options.output.display())));
     }
-    let (bench, live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
+    let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
     let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
     if saturated.ops == 0 {
         return Err(PlanError::Refused(format!("the workload {} completed no operations, so there is no rate to tune", workload.0)));
@@ -151,7 +152,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     let (mut runs, mut invalid_runs) = (0, 0);
     // The first rating, which is the default's. Later searches start near it, and give up far below it.
     let mut reference: Option<f64> = None;
-    let measure = |settings: &Settings, round: u32| {
+    let mut measure = |settings: &Settings, round: u32| {
         let server = bench.start(settings)?;
         let at_rate = |rate: f64| {
             if rate < reference.map_or(RUN_OPS_MIN / load.duration.as_secs_f64(), |reference| reference / 4.0) {
@@ -173,30 +174,37 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
             Err(PlanError::NoRate { .. }) => {
                 return Err(PlanError::Refused(format!("the default settings meet {} at no rate; relax --goal", options.goal)));
             }
-            found => found?.ops_per_s,
+            // The completed rate also varies with the random arrivals.
+            found => found.map(|report| report.offered_per_s.unwrap_or(report.ops_per_s))?,
         };
         reference.get_or_insert(rate);
-        live.note(&format!("{}: {} ops/s", label(settings), si(rate)));
         Ok(rate)
     };
     let knobs = if options.knobs.is_empty() { Knob::defaults(bench.cpus) } else { options.knobs.clone() };
-    let tuning = Tuning::run(&knobs, options.rounds, measure)?;
+    let searches = 1 + knobs.iter().map(|knob| knob.values.len() as u64).sum::<u64>() + 2 * u64::from(options.rounds);
+    let tuning = live.with_bar("searches", searches, |live| {
+        Tuning::run(&knobs, options.rounds, |settings, round| {
+            let rate = measure(settings, round).inspect(|rate| live.note(&format!("{}: {} ops/s", label(settings), si(*rate))));
+            live.advance(1);
+            rate
+        })
+    })?;
 
     let goal = format!("Goal: the highest rate of the workload {} with {}.", workload.0, options.goal);
     let (verdict, machine) = (tuning.verdict(), bench.describe(&saturated));
-    print!("{verdict}\n\n{goal}\n{machine}\n\n{}", tuning.tables());
+    print(format_args!("{verdict}\n\n{goal}\n{machine}\n\n{}", tuning.tables()));
     if invalid_runs > 0 {
-        println!(
+        print_line(format_args!(
             "\nThe generator was the bottleneck in {invalid_runs} of {runs} runs, which can hide a gain. Raise -t or use an idle machine."
-        );
+        ));
     }
     let settings = tuning.winner().map_or(String::new(), profile_text);
     let file = options.output.display();
     std::fs::write(&options.output, format!("# Written by falconer-loadgen tune. {goal}\n# {machine}\n# {verdict}\n{settings}"))
         .map_err(|error| PlanError::Refused(format!("cannot write {file}: {error}")))?;
     match tuning.winner() {
-        Some(_) => println!("\nWrote {file}. Use it with `falconer serve --profile {file}`."),
-        None => println!("\nWrote {file}, which changes no setting."),
+        Some(_) => print_line(format_args!("\nWrote {file}. Use it with `falconer serve --profile {file}`.")),
+        None => print_line(format_args!("\nWrote {file}, which changes no setting.")),
     }
     Ok(())
 }

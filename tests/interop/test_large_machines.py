@@ -140,7 +140,7 @@ def test_client_limits_do_not_depend_on_the_shards(make_server, shards):
     client.close()
 
 
-@pytest.mark.may_skip
+@pytest.mark.may_skip("depends on the kernel")
 @pytest.mark.skipif([int(part) for part in os.uname().release.split(".")[:2]] < [6, 15], reason="needs IORING_ENTER_NO_IOWAIT")
 def test_an_idle_server_is_not_waiting_for_io(make_server):
     def tasks_in_io_wait():

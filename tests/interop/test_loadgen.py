@@ -73,3 +73,33 @@ def test_tune_writes_a_profile_that_the_server_accepts(tmp_path):
     assert "the server did not start" in text
     assert text.startswith("Best: " if tomllib.loads(profile.read_text()) else "Nothing beats the default beyond noise")
     subprocess.run([servers.BINARY, "serve", "--profile", profile, "--check"], check=True, cwd=tmp_path, capture_output=True)
+
+
+def test_a_closed_pipe_does_not_lose_the_files(server, tmp_path):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [LOADGEN, "read", *SHORT, "--server", server.hosts, "--save", tmp_path / "report.json"]
+    with os.fdopen(writer, "w") as closed:
+        subprocess.run(list(map(str, command)), stdout=closed, stderr=closed, check=True)
+    assert json.loads((tmp_path / "report.json").read_text())["ops"] > 0
+
+
+def test_man_pages_cover_the_commands(tmp_path):
+    loadgen("man", tmp_path)
+    assert "find\\-max" in (tmp_path / "falconer-loadgen.1").read_text() and (tmp_path / "falconer-loadgen-compare.1").exists()
+
+
+@pytest.mark.may_skip("belongs to .ci/long, because it takes minutes")
+@pytest.mark.skipif(os.environ.get("LOADGEN_TUNE") != "1", reason="set LOADGEN_TUNE=1")
+@pytest.mark.time_limit(600)
+def test_the_tuning_walk_through_runs_as_printed(tmp_path):
+    """Runs in its own network and process namespaces, because the guide uses fixed ports."""
+    section = (servers.ROOT / "tuning" / "README.md").read_text().split("## Measure, change, compare")[1].split("\n## ")[0]
+    script = "\n".join(line.strip() for line in section.splitlines() if line.startswith(" " * 7))
+    (tmp_path / "falconer").symlink_to(servers.BINARY)
+    (tmp_path / "falconer-loadgen").symlink_to(LOADGEN)
+    command = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-ec", f"ip link set lo up\n{script}"]
+    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert all(text in done.stdout for text in ("limited by", "utilization", "changed / default", "server CPU us/op"))

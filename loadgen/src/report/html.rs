@@ -7,6 +7,8 @@ use crate::coordinator::SecondStats;
 use std::fmt::Write;
 
 const STYLE: &str = include_str!("page.css");
+/// Threads that used less of a core are not listed.
+const THREAD_PERCENT_MIN: f64 = 0.5;
 
 fn us_mark(us: f64) -> String {
     match us {
@@ -49,6 +51,7 @@ pub fn html(report: &Report) -> String {
     let groups: Vec<_> = report.bars.iter().map(|(upper_us, count)| (us_text(*upper_us), vec![100.0 * *count as f64 / total])).collect();
     section(&mut body, "Latency histogram", &bars(&["operations"], &groups));
     operations(&mut body, report);
+    threads(&mut body, report);
     server_metrics(&mut body, report);
     environment(&mut body, report);
     page(&report.scenario, &body)
@@ -109,6 +112,23 @@ fn operations(body: &mut String, report: &Report) {
     }
 }
 
+fn threads(body: &mut String, report: &Report) {
+    let percent = |value: f64| format!("{value:.0} %");
+    let mut rows = vec![["thread", "busy", "waiting for a core"].map(String::from).to_vec()];
+    let loads = report.server_utilization.iter();
+    rows.extend(loads.map(|thread| vec![report.thread_label(thread), percent(thread.busy_percent), percent(thread.waiting_percent)]));
+    rows.extend(report.server_log.iter().map(|log| vec!["log writes".into(), percent(log.busy_percent), String::new()]));
+    if rows.len() > 1 {
+        section(body, "Server utilization", &table(&rows));
+    }
+    let mut rows = vec![["thread", "CPU time per operation", "share of one core"].map(String::from).to_vec()];
+    let costs = report.server_threads.iter().filter(|thread| thread.cpu_percent >= THREAD_PERCENT_MIN);
+    rows.extend(costs.map(|thread| vec![thread.name.clone(), format!("{:.2} us", thread.cpu_us_per_op), percent(thread.cpu_percent)]));
+    if rows.len() > 1 {
+        section(body, "Server CPU time by thread", &table(&rows));
+    }
+}
+
 /// Lists the server metrics that changed during the run.
 fn server_metrics(body: &mut String, report: &Report) {
     for (server, metrics) in &report.server_figures {
@@ -136,12 +156,17 @@ pub fn compare_html(sides: &[SideReports]) -> String {
         compare::rows(sides).into_iter().map(|row| row.into_iter().map(|cell| cell.replace("**", "")).collect()).collect();
     section(&mut body, "Medians (min to max) and ratios (confidence interval)", &table(&rows));
     let medians: Vec<Report> = sides.iter().map(|side| Report::median(side.reports.clone())).collect();
-    let spectra = sides.iter().zip(&medians).map(|(side, report)| ChartSeries { name: &side.name, points: below_all(&report.spectrum) });
+    let label = |(side, median): (&SideReports, &Report)| {
+        let round = side.reports.iter().position(|report| report.ops_per_s == median.ops_per_s).unwrap_or(0) + 1;
+        format!("{}, round {round}", side.name)
+    };
+    let labels: Vec<String> = sides.iter().zip(&medians).map(label).collect();
+    let spectra = labels.iter().zip(&medians).map(|(name, report)| ChartSeries { name, points: below_all(&report.spectrum) });
     let chart = |lines, x, y| Chart { lines, x, y, events: Vec::new(), limits: Vec::new() }.svg();
-    section(&mut body, "Latency by percentile", &chart(spectra.collect(), SHARE, LATENCY));
+    section(&mut body, "Latency by percentile, in the round with the median throughput", &chart(spectra.collect(), SHARE, LATENCY));
     let names: Vec<&str> = sides.iter().map(|side| side.name.as_str()).collect();
     let groups: Vec<_> = compare::distribution(sides).into_iter().map(|(upper_us, shares)| (us_text(upper_us), shares)).collect();
-    section(&mut body, "Latency histogram", &bars(&names, &groups));
+    section(&mut body, "Latency histogram of all rounds", &bars(&names, &groups));
     let rounds = |side: &SideReports| side.reports.iter().enumerate().map(|(at, report)| (at as f64 + 1.0, report.ops_per_s)).collect();
     let lines = sides.iter().map(|side| ChartSeries { name: &side.name, points: rounds(side) }).collect();
     section(&mut body, "Operations per second by round", &chart(lines, (Scale::Linear, round_mark), COUNT));

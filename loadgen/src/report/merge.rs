@@ -116,6 +116,8 @@ impl Report {
             server_cpu_us_per_op: old.server_cpu_us_per_op,
             server_cpu_percent: old.server_cpu_percent,
             server_threads: old.server_threads,
+            server_utilization: old.server_utilization,
+            server_log: old.server_log,
             server_disk_bytes_per_op: old.server_disk_bytes_per_op,
             server_disk_bytes_per_s: old.server_disk_bytes_per_s,
             server_rss_before_bytes: old.server_rss_before_bytes,

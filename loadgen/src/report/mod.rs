@@ -9,7 +9,9 @@ mod header;
 mod html;
 mod merge;
 mod text;
+mod utilization;
 
+pub use bottleneck::SATURATED_PERCENT;
 pub use files::{csv, curve_rows, hgrm, md};
 pub use header::RunEnvironment;
 pub use html::{compare_html, html};
@@ -24,6 +26,7 @@ use crate::stats::{Latencies, Op, OpLatencies, Tally};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use utilization::{LogUtilization, ThreadUtilization};
 
 /// A worker thread that is running or runnable for more than this fraction of the time is saturated.
 const THREAD_BUSY_MAX: f64 = 0.9;
@@ -181,6 +184,9 @@ pub struct Report {
     pub server_cpu_percent: Option<f64>,
     /// The server threads that ran, busiest first.
     pub server_threads: Vec<ThreadCpu>,
+    /// The load of the threads that requests wait for, busiest first, and of the busiest log. Both come from the servers' metrics.
+    pub server_utilization: Vec<ThreadUtilization>,
+    pub server_log: Option<LogUtilization>,
     /// Bytes that the servers wrote to disk, per operation and per second.
     pub server_disk_bytes_per_op: Option<f64>,
     pub server_disk_bytes_per_s: Option<f64>,
@@ -292,6 +298,8 @@ impl Report {
             Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
         };
         report.server_threads = measured.after.server_thread_ns_since(&measured.start).into_iter().filter_map(thread).collect();
+        report.server_utilization = utilization::threads(&report.server_figures);
+        report.server_log = utilization::busiest_log(&report.server_figures);
         report.header = header;
         report.add_stability();
         report.add_generator(measured);
@@ -371,7 +379,7 @@ impl Report {
         serde_json::to_string(self).expect("numbers and strings only")
     }
 
-    /// Returns the run with the median throughput, annotated with the range of all runs.
+    /// Returns the run with the median throughput, annotated with the range of all runs. Of two middle runs it is the slower.
     pub fn median(mut reports: Vec<Report>) -> Report {
         reports.sort_by(|a, b| a.ops_per_s.total_cmp(&b.ops_per_s));
         let p99 = |report: &Report| report.all.as_ref().map_or(0.0, |all| all.p99_us);
@@ -384,7 +392,7 @@ impl Report {
         };
         // Keep the errors of all runs, not only those of the median.
         let wrong: Vec<Report> = reports.iter().filter(|report| !report.is_clean()).cloned().collect();
-        let mut median = reports.swap_remove(reports.len() / 2);
+        let mut median = reports.swap_remove((reports.len() - 1) / 2);
         median.spread = (spread.runs > 1).then_some(spread);
         median.errors = wrong.iter().map(|report| report.errors).sum();
         median.examples = wrong.iter().flat_map(|report| report.examples.clone()).take(5).collect();

@@ -203,6 +203,12 @@ fn resource_lines(f: &mut String, report: &Report) {
         let busiest: Vec<String> = busiest.map(|thread| format!("{} {:.2}", thread.name, thread.cpu_us_per_op)).collect();
         let _ = writeln!(f, "  by thread    {} us/op", busiest.join(", "));
     }
+    let threads = report.request_threads();
+    let loads = threads.iter().take(THREADS_MAX).map(|thread| format!("{} {:.0} %", report.thread_label(thread), thread.percent()));
+    let loads: Vec<String> = loads.chain(report.server_log.iter().map(|log| format!("log writes {:.0} %", log.busy_percent))).collect();
+    if !loads.is_empty() {
+        let _ = writeln!(f, "  utilization  {}", loads.join(", "));
+    }
     if let (Some(per_op), Some(per_s)) = (report.server_disk_bytes_per_op, report.server_disk_bytes_per_s) {
         let _ = writeln!(f, "  server disk  {per_op:.0} B written per operation, {:.1} MB/s", per_s / 1e6);
     }
