@@ -76,11 +76,7 @@ impl Zab {
 
     pub(super) fn leader_tick(&mut self) {
         let (now_ms, beat_ms) = (self.now_ms, self.config.heartbeat_ms);
-        if self.disk_lags() {
-            falconer_wire::mark!("leader steps down because its disk lags");
-            return self.become_looking(false, Cause::DiskLags { lag_ms: self.lag_ms(), bytes: self.log.unsynced().1 });
-        }
-        if !self.check_quorum() {
+        if self.step_down_if_disk_lags() || !self.check_quorum() {
             return;
         }
         self.renew_for_version();
@@ -91,6 +87,16 @@ impl Zab {
         self.drop_stuck_learners();
         self.recall_promoted_observers();
         self.invite_all();
+    }
+
+    /// Returns true if this server was the leader and has stepped down.
+    pub(super) fn step_down_if_disk_lags(&mut self) -> bool {
+        let lags = matches!(self.role, ZabRole::Leader(_)) && self.disk_lags();
+        if lags {
+            falconer_wire::mark!("leader steps down because its disk lags");
+            self.become_looking(false, Cause::DiskLags { lag_ms: self.lag_ms(), bytes: self.log.unsynced().1 });
+        }
+        lags
     }
 
     /// Whether the local disk lags too far to lead. Always false for a standalone server, which has no successor.

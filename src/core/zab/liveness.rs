@@ -57,8 +57,12 @@ impl Zab {
     }
 
     /// Tells the peers that this server is alive, in place of a loop iteration that has to wait for a background thread. Stops after
-    /// `syncLimit`, so that a server that hangs is replaced.
+    /// `syncLimit`, so that a server that hangs is replaced. A leader whose disk lags steps down, as it would in the iteration.
     pub(crate) fn keep_alive(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        if !falconer_wire::mutant!(BusyLeaderIgnoresDisk) && self.step_down_if_disk_lags() {
+            return;
+        }
         let (quiet_since_ms, beat_ms) = (self.iteration_ms.max(self.kept_alive_ms), self.config.heartbeat_ms);
         if now_ms < quiet_since_ms + beat_ms || now_ms >= self.iteration_ms + self.config.ack_stall_ms {
             return;

@@ -318,7 +318,11 @@ impl ClientChecker {
         let is_of_client = |id: &i64| self.clocks.get(id).is_none_or(|clock| clock.owner != feed::CONSUMER);
         let open = self.model.open_sessions().filter(|(id, _)| is_of_client(id)).map(|(id, session)| (id, session.password));
         let all: Vec<_> = open.chain(self.locals.iter().map(|(id, local)| (*id, local.password))).collect();
-        Some(all[pick.checked_rem(all.len() as u64)? as usize])
+        let (session, password) = all[pick.checked_rem(all.len() as u64)? as usize];
+        // The model knows a session before the shards do, and so before any client could have its password. Only a standalone server
+        // answers from the shard's view. A session id ends with the zxid that created it.
+        let is_known = self.settings.in_ensemble || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
+        is_known.then_some((session, password))
     }
 
     /// Registers a new client connection and its handshake of `bytes` bytes.
