@@ -20,6 +20,7 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
 
 /// Exit code for corrupt data.
 pub const EXIT_CORRUPT: u8 = 3;
@@ -180,14 +181,59 @@ pub fn restart_with(arguments: Vec<OsString>) {
     RESTART_ARGUMENTS.get_or_init(|| arguments);
 }
 
+/// The variable in which a process that restarts itself passes on how often in a row it has done so, and when, in Unix seconds.
+const RESTARTS_VARIABLE: &str = "_FALCONER_RESTARTS";
+/// Restarts less than this far apart are in a row.
+const RESTARTS_IN_A_ROW_S: u64 = 600;
+const RESTART_PAUSE_MAX_S: u64 = 64;
+
+fn unix_s() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+}
+
+fn restarts_in_a_row() -> u32 {
+    let recent = |text: String| {
+        let (count, at_s) = text.split_once(' ')?;
+        count.parse().ok().filter(|_| at_s.parse().is_ok_and(|at_s| unix_s().abs_diff(at_s) < RESTARTS_IN_A_ROW_S))
+    };
+    std::env::var(RESTARTS_VARIABLE).ok().and_then(recent).unwrap_or(0)
+}
+
+/// Returns the pause after a restart: none for the first two in a row, and then one that doubles.
+fn restart_pause(in_a_row: u32) -> Duration {
+    Duration::from_secs(in_a_row.checked_sub(3).map_or(0, |doublings| 2u64.saturating_pow(doublings).min(RESTART_PAUSE_MAX_S)))
+}
+
+/// Limits the rate of automatic repairs, all of which restart the server. Call before the data is opened.
+pub(crate) fn pause_after_repeated_restarts() {
+    let in_a_row = restarts_in_a_row();
+    let pause = restart_pause(in_a_row);
+    if !pause.is_zero() {
+        tracing::warn!(in_a_row, pause_s = pause.as_secs(), "this server keeps restarting to repair itself; pausing first");
+        std::thread::sleep(pause);
+    }
+}
+
 /// Re-executes this program in the same process.
 pub fn restart(why: &str) -> ! {
     logging::announce(format_args!("restarting: {why}"));
+    let arguments = RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect());
+    let restarts = format!("{} {}", restarts_in_a_row().saturating_add(1), unix_s());
     // The new program inherits this thread's affinity, and would otherwise run on one CPU.
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())
         // An upgrade may have replaced the file. The link still leads to the running version.
         .map(|program| if program.exists() { program } else { "/proc/self/exe".into() })
-        .map(|program| Command::new(program).args(RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect())).exec());
+        .map(|program| Command::new(program).args(arguments).env(RESTARTS_VARIABLE, restarts).exec());
     give_up(&error.unwrap_or_else(|error| error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_restarts_back_off() {
+        assert_eq!([0, 2, 3, 4, 9, u32::MAX].map(|in_a_row| restart_pause(in_a_row).as_secs()), [0, 0, 1, 2, 64, 64]);
+    }
 }

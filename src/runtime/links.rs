@@ -11,6 +11,7 @@
 //! Without a peer secret or certificates, only loopback addresses are dialled or accepted, regardless of the configuration.
 
 mod admission;
+mod conflicts;
 mod credentials;
 mod dial;
 mod failure_log;
@@ -19,6 +20,7 @@ mod listen;
 
 use crate::os::listener::{ListenError, TcpListenSocket};
 pub(crate) use admission::LinkAdmission;
+use conflicts::IdConflicts;
 pub use credentials::{PeerCredentials, SharedPeerCredentials};
 use dial::DiallerEvent;
 pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
@@ -122,6 +124,9 @@ struct ConnectorState {
     peers: Mutex<Arc<Vec<PeerAddress>>>,
     /// Peers with lower ids that have dialled this server, but that it cannot reach in return.
     unreachable: Mutex<BTreeSet<u16>>,
+    conflicts: Mutex<IdConflicts>,
+    /// Why the last handshake with each peer was refused, until it has a link.
+    refusals: Mutex<BTreeMap<u16, String>>,
     takes_new: bool,
     credentials: Arc<SharedPeerCredentials>,
     silence: Duration,
@@ -158,6 +163,14 @@ impl ConnectorState {
 
     fn unreachable(&self) -> MutexGuard<'_, BTreeSet<u16>> {
         self.unreachable.lock().expect("lock is not poisoned")
+    }
+
+    fn conflicts(&self) -> MutexGuard<'_, IdConflicts> {
+        self.conflicts.lock().expect("lock is not poisoned")
+    }
+
+    fn refusals(&self) -> MutexGuard<'_, BTreeMap<u16, String>> {
+        self.refusals.lock().expect("lock is not poisoned")
     }
 
     fn handshake_timeout(&self) -> Duration {
@@ -202,6 +215,8 @@ impl ConnectorState {
         let peer = established.peer;
         self.reset_failure_throttle(LinkFailureSource::Server(peer.server));
         self.unreachable().remove(&peer.server);
+        self.refusals().remove(&peer.server);
+        self.conflicts().standby.on_unreachable(peer.server);
         self.set_handshake_timeout(HANDSHAKE_TIMEOUT);
         if self.is_stopped() {
             return;
@@ -228,8 +243,8 @@ pub struct PeerConnector {
 }
 
 impl PeerConnector {
-    /// Starts listening and dialling. `established` may be called on any thread. A new link replaces the peer's existing one, because
-    /// the peer has restarted or abandoned it.
+    /// Starts listening and dialling. `established` may be called on any thread. A new link replaces an existing one with the same
+    /// process, which has abandoned it.
     pub fn start(
         config: PeerConnectorConfig,
         identity: Arc<SharedClusterState>,
@@ -255,6 +270,8 @@ impl PeerConnector {
             roster: Mutex::new(Roster::new(config.server, config.peers, !config.takes_new, identity.get().has_history)),
             peers: Mutex::default(),
             unreachable: Mutex::default(),
+            conflicts: Mutex::default(),
+            refusals: Mutex::default(),
             takes_new: config.takes_new,
             credentials: config.credentials,
             silence: Duration::from_millis(config.silence_ms),
@@ -308,6 +325,7 @@ impl PeerConnector {
         *self.shared.peers.lock().expect("lock is not poisoned") = Arc::new(peers.clone());
         let mut diallers = self.shared.diallers.lock().expect("lock is not poisoned");
         diallers.retain(|_, (address, _)| peers.contains(address));
+        self.shared.refusals().retain(|peer, _| diallers.contains_key(peer));
         for peer in peers {
             if let Entry::Vacant(vacant) = diallers.entry(peer.server) {
                 let dialler = dial::spawn(self.shared.clone(), peer.clone(), has_link(peer.server))?;
@@ -343,13 +361,49 @@ impl PeerConnector {
         if within.vouched?.contains(&peer) || is_new { Ok(()) } else { Err(BadCertificate::Name) }
     }
 
-    /// Reports that the link with `peer` is in use, so that it is not dialled.
-    pub(crate) fn linked(&self, peer: u16) {
+    /// Returns false if a new link with process `run` must be dropped. Otherwise it is in use from now on, and `peer` is not dialled.
+    pub(crate) fn take_link(&self, peer: u16, run: u128) -> bool {
+        let mut conflicts = self.shared.conflicts();
+        if conflicts.holders.verdict(peer, run).is_some() {
+            return false;
+        }
+        conflicts.holders.on_link_up(peer, run);
+        drop(conflicts);
         self.shared.notify_dialler(peer, DiallerEvent::Linked);
+        true
+    }
+
+    /// Passes on when each open link last received bytes. Returns the peers that have a duplicate, each with the duplicate's address, or
+    /// `None` if this process is the duplicate and must close its links.
+    pub(crate) fn review_ids(
+        &self,
+        is_serving: bool,
+        received: impl ExactSizeIterator<Item = (u16, u64)>,
+        now_ms: u64,
+    ) -> Option<Vec<(u16, IpAddr)>> {
+        let mut conflicts = self.shared.conflicts();
+        conflicts.tick(self.shared.server, is_serving, received, now_ms);
+        (!conflicts.standby.is_active()).then(|| conflicts.holders.conflicts().collect())
+    }
+
+    /// Handles a peer's notice that it rejects a second process with this server's id.
+    pub(crate) fn on_duplicate_notice(&self, address: IpAddr) {
+        self.shared.conflicts().on_notice(address);
+    }
+
+    /// Describes a duplicate server id, if this server knows of one.
+    pub(crate) fn id_conflict(&self) -> Option<String> {
+        self.shared.conflicts().describe(self.shared.server)
+    }
+
+    /// Describes the running peers with which the handshake fails.
+    pub(crate) fn refusals(&self) -> Vec<String> {
+        self.shared.refusals().iter().map(|(peer, why)| format!("server {peer} is running, but {why}")).collect()
     }
 
     /// Reports that the link with `peer` is closed, so that it is dialled again.
     pub fn lost(&self, peer: u16) {
+        self.shared.conflicts().holders.on_link_down(peer);
         self.shared.notify_dialler(peer, DiallerEvent::Lost);
     }
 }

@@ -5,15 +5,19 @@
 //! length u32 | kind u8 | id u64 | the command and its argument, or the response
 //! ```
 //! Queries never reach the replication state machine. They are sent only to peers that advertise `version::LINK_EXTENSIONS`.
+//!
+//! The request `dupl` gets no response. It tells the receiver the address of a second process with its id. Older releases drop it.
 
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::PEER_FRAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, mpsc};
 
 const REQUEST: u8 = 22;
 const RESPONSE: u8 = 23;
+const DUPLICATE: &[u8; 4] = b"dupl";
 const HEADER_BYTES: usize = 9;
 /// Limit on the unanswered queries of one link, in each direction.
 const IN_FLIGHT_MAX: usize = 64;
@@ -82,6 +86,21 @@ impl LinkQueries {
         }
         self.sent.push_back((id, to.clone()));
         Some(encode(REQUEST, id, command))
+    }
+
+    /// Returns the notice that a second process with the peer's id is at `address`.
+    pub fn duplicate_notice(&self, address: IpAddr) -> Option<EncodedPeerMessage> {
+        let address = match address {
+            IpAddr::V4(address) => address.to_ipv6_mapped(),
+            IpAddr::V6(address) => address,
+        };
+        self.is_supported.then(|| encode(REQUEST, 0, &[&DUPLICATE[..], &address.octets()].concat()))
+    }
+
+    /// Returns the address in a frame from [`LinkQueries::duplicate_notice`].
+    pub fn duplicate_in(fields: &[u8]) -> Option<IpAddr> {
+        let ([REQUEST, ..], body) = fields.split_first_chunk::<HEADER_BYTES>()? else { return None };
+        Some(Ipv6Addr::from(<[u8; 16]>::try_from(body.strip_prefix(DUPLICATE)?).ok()?).to_canonical())
     }
 
     /// Returns the response to send for an [`IncomingQuery`].

@@ -34,6 +34,8 @@ const SEND_MESSAGES_MAX: usize = PIECES_MAX / 4 - 1;
 const COPIED_BYTES_MAX: usize = 4096;
 /// Interval between checks for changed certificates.
 const CERTIFICATE_CHECK_INTERVAL_MS: u64 = 1000;
+/// Interval between checks for duplicate server ids.
+const ID_CHECK_INTERVAL_MS: u64 = 250;
 /// Number of pings that an idle link sends per silence timeout.
 const PINGS_PER_TIMEOUT: u64 = 4;
 
@@ -84,6 +86,7 @@ pub struct PeerLinkDriver {
     /// The credentials that certificates were last verified against.
     verified_with: Option<Arc<PeerCredentials>>,
     next_certificate_check_ms: u64,
+    next_id_check_ms: u64,
 }
 
 impl PeerLinkDriver {
@@ -103,19 +106,22 @@ impl PeerLinkDriver {
             now_ms: 0,
             verified_with: None,
             next_certificate_check_ms: 0,
+            next_id_check_ms: 0,
         }
     }
 
     // ---- inputs
 
-    /// Adds a link, replacing the peer's previous one.
+    /// Adds a link, replacing a previous one with the same process. Drops it if another process has a link as that peer.
     pub fn add(&mut self, link: PeerLink) {
         let PeerLink { peer, version, socket, keys, tls, incarnation, .. } = link;
+        if !self.links.take_link(peer, incarnation) {
+            return;
+        }
         if let Some(old) = self.current.remove(&peer) {
             self.shut(old, "replaced by a new link");
         }
         tracing::info!(peer, run = format_args!("{incarnation:032x}"), "peer link up");
-        self.links.linked(peer);
         if let Err(error) = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
             tracing::debug!(peer, %error, "cannot limit the send buffer of a peer link");
         }
@@ -231,7 +237,9 @@ impl PeerLinkDriver {
         let conn = &mut self.conns[token.slot as usize];
         while let Some(frame) = conn.receiver.next_frame() {
             let deliver = |frame: PeerFrame| {
-                if LinkQueries::is_query(&frame.fields) {
+                if let Some(address) = LinkQueries::duplicate_in(&frame.fields) {
+                    self.links.on_duplicate_notice(address);
+                } else if LinkQueries::is_query(&frame.fields) {
                     self.incoming_queries.extend(conn.queries.on_frame(&frame.fields));
                 } else {
                     conn.unread += 1;
@@ -335,6 +343,10 @@ impl PeerLinkDriver {
         if self.links.update_roster(view, |peer| self.current.contains_key(&peer)) {
             self.reverify_certificates();
         }
+        if self.now_ms >= self.next_id_check_ms {
+            self.next_id_check_ms = self.now_ms + ID_CHECK_INTERVAL_MS;
+            self.check_ids(view.serving);
+        }
         let mut rejected = Vec::new();
         for (&peer, &index) in &self.current {
             let PeerConn { admission, tls, .. } = &mut self.conns[index];
@@ -345,6 +357,23 @@ impl PeerLinkDriver {
         for peer in rejected {
             self.disconnect(peer, "it is not in the membership; to admit it, run `falconer members add` or reconfig");
         }
+    }
+
+    /// Notifies the peers that have a duplicate, or closes all links if this process is one.
+    fn check_ids(&mut self, is_serving: bool) {
+        let received = self.current.iter().map(|(peer, index)| (*peer, self.conns[*index].last_received_ms));
+        let Some(duplicates) = self.links.review_ids(is_serving, received, self.now_ms) else {
+            return self.current.clone().into_keys().for_each(|peer| self.disconnect(peer, "another process has this server's id"));
+        };
+        for (peer, address) in duplicates {
+            if let Some(notice) = self.current.get(&peer).and_then(|index| self.conns[*index].queries.duplicate_notice(address)) {
+                self.enqueue(peer, |queue| queue.push_urgent(notice));
+            }
+        }
+    }
+
+    pub(crate) fn connector(&self) -> &PeerConnector {
+        &self.links
     }
 
     /// Closes the links whose certificates fail against the current trust store and membership.

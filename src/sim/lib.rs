@@ -13,6 +13,7 @@ pub mod lies;
 pub mod linear;
 pub mod links;
 pub mod machine;
+mod mistakes;
 pub mod model;
 pub mod mutants;
 pub mod net;

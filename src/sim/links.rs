@@ -1,7 +1,7 @@
 //! The peer links of one simulated server, as its pipeline sees them. Incoming bytes are split into frames; outgoing messages go to the
 //! most recently announced link.
 
-use falconer_core::peer::{PeerFrame, Reassembly};
+use falconer_core::peer::{IdHolders, PeerFrame, Reassembly};
 use falconer_core::pipeline::PeerEvent;
 use falconer_core::zab::message::frame_len;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +24,7 @@ pub struct SimPeerLinks {
     went_down: BTreeSet<u16>,
     /// Peers from which part of a message has arrived since the pipeline was last told.
     receiving: BTreeSet<u16>,
+    holders: IdHolders,
 }
 
 impl SimPeerLinks {
@@ -32,6 +33,13 @@ impl SimPeerLinks {
         self.end(peer);
         self.links.insert(peer, SimPeerLink { generation, announced: false, partial: Vec::new(), fragments: Reassembly::default() });
         self.events.push_back(PeerEvent::Up { peer, version });
+        self.holders.on_link_up(peer, generation.into());
+    }
+
+    /// Returns the processes that hold the peers' ids. Every open link counts as alive, as if pings arrived on it.
+    pub(crate) fn holders(&mut self, now_ms: u64) -> &mut IdHolders {
+        self.holders.tick(now_ms, self.links.keys().map(|peer| (*peer, now_ms)));
+        &mut self.holders
     }
 
     /// Reports that this generation of the connection to `peer` is closed.
@@ -49,6 +57,7 @@ impl SimPeerLinks {
 
     fn end(&mut self, peer: u16) {
         self.receiving.remove(&peer);
+        self.holders.on_link_down(peer);
         match self.links.remove(&peer) {
             Some(link) if link.announced => self.events.push_back(PeerEvent::Down { peer, why: String::new() }),
             // The link was never announced, so it needs no `Down` event.

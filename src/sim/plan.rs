@@ -64,7 +64,8 @@ pub enum SimFault {
     Replace { server: u16, down_ms: u64 },
     /// From its next start on, the server's configuration lists only that server, as it did before the ensemble grew.
     StaleConfig { server: u16 },
-    /// Writes this list to the server's configuration, and starts or restarts the server.
+    /// Writes this list to the server's configuration, and starts or restarts the server. A machine that the list does not name
+    /// starts with the id of the list's last voter.
     EditList { server: u16, list: SimServerList, down_ms: u64 },
     /// All machines lose power. One that has every committed write keeps its disk, and the others get their saved copies.
     RestoreVolumes { down_ms: u64 },
@@ -440,7 +441,7 @@ mod tests {
         assert_eq!(SimPlan::of_seed(7), SimPlan::of_seed(7));
         let damaged = |plan: &SimPlan| plan.faults.iter().filter(|(_, f)| f.damages()).count();
         let plans: Vec<SimPlan> = (0..300).map(SimPlan::of_seed).collect();
-        assert!(plans.iter().all(|plan| damaged(plan) == 0 || plan.voters > 2) && plans.iter().any(|plan| damaged(plan) > 3));
+        assert!(plans.iter().all(|plan| damaged(plan) == 0 || plan.servers() > 2) && plans.iter().any(|plan| damaged(plan) > 3));
         assert!(plans.iter().any(|plan| plan.faults.len() > 20));
         assert!(plans.iter().all(|plan| plan.faults.is_sorted_by_key(|(at_ms, _)| *at_ms)));
     }

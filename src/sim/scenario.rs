@@ -90,6 +90,7 @@ impl Scenario {
             Scenario::SlowFollower => slow_follower(plan, rng),
             Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
             Scenario::OldCopy => old_copy(plan, rng),
+            Scenario::EditedList if variant.chance(40) => crate::mistakes::one_mistake(plan, &mut variant),
             Scenario::EditedList => edited_list(plan, rng),
             Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
             Scenario::VolumeSnapshots => volume_snapshots(plan, rng),
@@ -117,7 +118,7 @@ fn another(plan: &SimPlan, rng: &mut SimRng, but: &[u16]) -> u16 {
 }
 
 impl SimPlan {
-    fn schedule_fault(&mut self, at_ms: u64, fault: SimFault) {
+    pub(crate) fn schedule_fault(&mut self, at_ms: u64, fault: SimFault) {
         self.faults.push((at_ms, fault));
     }
 }
@@ -354,7 +355,7 @@ fn old_copy(plan: &mut SimPlan, rng: &mut SimRng) {
 }
 
 /// Makes the plan one of `voters` servers with a fixed membership.
-fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
+pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
     (plan.voters, plan.observers, plan.reconfigures, plan.founded) = (voters, 0, false, false);
     plan.clients = plan.clients.max(3);
 }
@@ -366,7 +367,9 @@ fn edited_list(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, before);
     (plan.spares, plan.wildcards) = (voters.saturating_sub(before), rng.chance(40));
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
-    let (list, mut waiting) = (SimServerList { voters, observers: 0, moved }, Vec::from_iter(1..=voters));
+    // One file cannot remove voters, so the servers that lose their votes agree to become observers.
+    let observers = if voters == 1 { before - 1 } else { 0 };
+    let (list, mut waiting) = (SimServerList { voters, observers, moved }, Vec::from_iter(1..=voters + observers));
     let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
         let server = waiting.swap_remove(rng.below(waiting.len()));

@@ -34,6 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 mod clients;
 mod consumers;
+mod duplicate;
 mod effects;
 mod faults;
 mod flips;
@@ -168,6 +169,8 @@ enum SimEvent {
         server: u16,
         until_us: u64,
     },
+    /// The second process with a server's id dials the other servers.
+    DuplicateDials,
     /// A full disk has space again.
     Room {
         server: u16,
@@ -209,6 +212,7 @@ pub struct World {
     slow_progress: slowness::SlowProgress,
     poison: operator::Poison,
     old_server: Option<recover::OldServer>,
+    duplicate: Option<duplicate::Duplicate>,
     report: SimReport,
 }
 
@@ -250,6 +254,7 @@ impl World {
             slow_progress: Default::default(),
             poison: operator::Poison::None,
             old_server: None,
+            duplicate: None,
             report: SimReport::default(),
             plan,
         };
@@ -365,6 +370,7 @@ impl World {
             SimEvent::Die { server } => self.die(server),
             SimEvent::Stopping { server, incarnation, down_us, until_us } => self.stopping(server, incarnation, down_us, until_us),
             SimEvent::Lie { server, until_us } => self.lie(server, until_us),
+            SimEvent::DuplicateDials => self.dial_as_duplicate(),
             SimEvent::Room { server } => self.make_room(server),
         }
     }

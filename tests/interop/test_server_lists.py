@@ -49,12 +49,13 @@ class Site:
         secret.chmod(0o600)
         self.settings["peerSecretFile"] = secret
 
-    def restart(self, number, count):
+    def restart(self, number, count, observers=(), without=()):
         """Starts or restarts a server with a list of the servers 1 to `count`."""
         server = self.servers[number]
         if server.alive():
             server.terminate()
-        lines = {f"server.{member}": self.addresses[member] for member in range(1, count + 1)}
+        listed = (member for member in range(1, count + 1) if member not in without)
+        lines = {f"server.{member}": self.addresses[member] + ":observer" * (member in observers) for member in listed}
         if self.wildcards:
             lines[f"server.{number}"] = re.sub("^[^:]+", "0.0.0.0", self.addresses[number])
         server.settings = {**self.settings, **lines}
@@ -109,6 +110,13 @@ class Site:
 
     def says(self, number, text):
         until(f"the status says {text!r}", lambda: any(text in f["what"] + f["advice"] for f in self.status(number)["findings"]))
+
+    def confirm(self, number):
+        """Runs the command that the status names for a list that is in one file only."""
+        self.wait_for(number)
+        self.says(number, "If that is intended")
+        command = re.search("`falconer (members .*?)`", str(self.status(number)["findings"]))[1].split()
+        subprocess.run([servers.BINARY, *command, "--server", self.servers[number].hosts], check=True, timeout=30)
 
     @contextlib.contextmanager
     def load(self):
@@ -194,6 +202,7 @@ def test_three_servers_become_one(site):
     site.start(3)
     with site.load():
         site.restart(1, 1)
+        site.confirm(1)
         site.wait_for_membership(1)
         site.kill(2, 3)
         site.restart(1, 1)
@@ -209,6 +218,7 @@ def test_a_list_of_one_does_not_serve_without_the_other_voters(site):
         site.says(1, "The edited server list needs a quorum of the current voters")
         assert servers.mode(site.servers[1]) == ""
         site.restart(2, 3)
+        site.confirm(1)
         site.wait_for_membership(1)
         site.kill(2)
 

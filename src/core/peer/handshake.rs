@@ -10,7 +10,10 @@
 //! ```
 //! The listener sends its proof only after verifying the dialler's, so connecting yields no material for guessing the secret. With a
 //! secret or certificates, the handshake runs inside TLS and is bound to that session. It never reads past its last message.
+//!
+//! The listener's Hello may carry an [`IdVerdict`]. The handshake then completes, which authenticates it, but neither side keeps the link.
 
+use super::duplicates::{IdHolders, IdVerdict};
 use super::refusal::HandshakeRefusal;
 use super::seal::{FrameMac, SessionKeys};
 use super::secret::PeerSecretKey;
@@ -28,6 +31,10 @@ pub const HANDSHAKE_BYTES_MAX: usize = HELLO_BYTES + PROOF_BYTES;
 
 const HAS_HISTORY: u16 = 1;
 const HAS_SECRET: u16 = 2;
+/// The dialler wants no link, only an [`IdVerdict`].
+const PROBES: u16 = 4;
+/// Two bits hold the listener's [`IdVerdict`], or 0.
+const VERDICT_SHIFT: u16 = 3;
 
 /// A server's description of itself in its Hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,7 +68,7 @@ pub struct TlsBinding {
 const TLS_RECORDS: [[u8; 2]; 2] = [[0x16, 3], [0x15, 3]];
 
 enum HandshakeRole {
-    Dials { peer: u16 },
+    Dials { peer: u16, is_probe: bool },
     Listens { known: Vec<u16>, takes_new: bool, unreachable: Vec<u16> },
 }
 
@@ -76,10 +83,12 @@ pub struct PeerHandshake {
     own: [u8; HELLO_BYTES],
     theirs: Option<(PeerHello, [u8; HELLO_BYTES])>,
     input: Vec<u8>,
+    holders: IdHolders,
+    verdict: Option<IdVerdict>,
 }
 
-fn hello(me: &PeerHello, to: u16, secret: &PeerSecretKey, nonce: &[u8; 32]) -> [u8; HELLO_BYTES] {
-    let flags = if me.has_history { HAS_HISTORY } else { 0 } | if secret.is_shared() { HAS_SECRET } else { 0 };
+fn hello(me: &PeerHello, to: u16, secret: &PeerSecretKey, nonce: &[u8; 32], flags: u16) -> [u8; HELLO_BYTES] {
+    let flags = flags | if me.has_history { HAS_HISTORY } else { 0 } | if secret.is_shared() { HAS_SECRET } else { 0 };
     let mut bytes = [0; HELLO_BYTES];
     bytes[0..4].copy_from_slice(HELLO);
     for (at, field) in [me.reads, me.uses, flags, me.server, to].into_iter().enumerate() {
@@ -102,22 +111,50 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
 impl PeerHandshake {
     /// Starts a handshake with `peer` and appends the first message to `out`. `nonce` must be random.
     pub fn dial(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
-        let own = hello(&me, peer, &secret, &nonce);
-        out.extend_from_slice(&own);
-        PeerHandshake { role: HandshakeRole::Dials { peer }, me, secret, nonce, within: None, own, theirs: None, input: Vec::new() }
+        PeerHandshake::new(HandshakeRole::Dials { peer, is_probe: false }, me, secret, nonce).greet(peer, 0, out)
+    }
+
+    /// Like [`PeerHandshake::dial`], but only asks `peer` whether another process holds this server's id.
+    #[doc(hidden)]
+    pub fn probe(me: PeerHello, peer: u16, secret: PeerSecretKey, nonce: [u8; 32], out: &mut Vec<u8>) -> PeerHandshake {
+        PeerHandshake::new(HandshakeRole::Dials { peer, is_probe: true }, me, secret, nonce).greet(peer, PROBES, out)
+    }
+
+    fn new(role: HandshakeRole, me: PeerHello, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
+        let (own, holders) = ([0; HELLO_BYTES], IdHolders::default());
+        PeerHandshake { role, me, secret, nonce, within: None, own, theirs: None, input: Vec::new(), holders, verdict: None }
+    }
+
+    fn greet(mut self, peer: u16, flags: u16, out: &mut Vec<u8>) -> PeerHandshake {
+        self.send_hello(peer, flags, out);
+        self
+    }
+
+    fn send_hello(&mut self, peer: u16, flags: u16, out: &mut Vec<u8>) {
+        self.own = hello(&self.me, peer, &self.secret, &self.nonce, flags);
+        out.extend_from_slice(&self.own);
     }
 
     /// Starts the handshake of an accepted connection. Only the ids in `known` are accepted.
     pub fn listen(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
-        let own = [0; HELLO_BYTES];
-        let role = HandshakeRole::Listens { known, takes_new: false, unreachable: Vec::new() };
-        PeerHandshake { role, me, secret, nonce, within: None, own, theirs: None, input: Vec::new() }
+        PeerHandshake::new(HandshakeRole::Listens { known, takes_new: false, unreachable: Vec::new() }, me, secret, nonce)
     }
 
     /// Like [`PeerHandshake::listen`], but also accepts unknown ids. The caller must ensure that the credentials imply admission.
     pub fn listen_to_new(me: PeerHello, known: Vec<u16>, secret: PeerSecretKey, nonce: [u8; 32]) -> PeerHandshake {
-        let role = HandshakeRole::Listens { known, takes_new: true, unreachable: Vec::new() };
-        PeerHandshake { role, ..PeerHandshake::listen(me, Vec::new(), secret, nonce) }
+        PeerHandshake::new(HandshakeRole::Listens { known, takes_new: true, unreachable: Vec::new() }, me, secret, nonce)
+    }
+
+    /// Tells a listener which processes have links with it.
+    #[doc(hidden)]
+    pub fn set_holders(&mut self, holders: IdHolders) {
+        self.holders = holders;
+    }
+
+    /// After a successful handshake, returns the reason why the connection must not be used as a link.
+    #[doc(hidden)]
+    pub fn id_verdict(&self) -> Option<IdVerdict> {
+        self.verdict
     }
 
     /// Lets these peers dial although their ids are lower, because this server cannot reach them.
@@ -200,6 +237,12 @@ impl PeerHandshake {
         if let Some(TlsBinding { vouched: Err(bad), .. }) = &self.within {
             return Err(HandshakeRefusal::Certificate(*bad));
         }
+        self.verdict = match self.role {
+            HandshakeRole::Listens { .. } => self.holders.verdict(server, incarnation).or((flags & PROBES != 0).then_some(IdVerdict::Free)),
+            HandshakeRole::Dials { .. } => {
+                [IdVerdict::Free, IdVerdict::Held, IdVerdict::InUse].into_iter().find(|verdict| flags >> VERDICT_SHIFT & 3 == *verdict as u16)
+            }
+        };
         self.check_ids(server, to)?;
         self.check_certificate_name(server)?;
         match (self.secret.is_shared(), flags & HAS_SECRET != 0) {
@@ -208,10 +251,9 @@ impl PeerHandshake {
             _ => {}
         }
         match self.role {
-            HandshakeRole::Listens { .. } => {
-                self.own = hello(&self.me, server, &self.secret, &self.nonce);
-                out.extend_from_slice(&self.own);
-            }
+            HandshakeRole::Listens { .. } => self.send_hello(server, self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT, out),
+            // Release 0.2.0 and older know no probes, and would replace the holder's link.
+            HandshakeRole::Dials { is_probe: true, .. } if self.verdict.is_none() => return Err(HandshakeRefusal::Stranger),
             HandshakeRole::Dials { .. } => self.prove(out),
         }
         Ok(())
@@ -221,13 +263,13 @@ impl PeerHandshake {
     fn check_ids(&self, from: u16, to: u16) -> Result<(), HandshakeRefusal> {
         let me = self.me.server;
         match &self.role {
-            HandshakeRole::Dials { peer } if from != *peer => Err(HandshakeRefusal::NotDialled { wanted: *peer, found: from }),
+            HandshakeRole::Dials { peer, .. } if from != *peer => Err(HandshakeRefusal::NotDialled { wanted: *peer, found: from }),
             _ if to != me => Err(HandshakeRefusal::NotMe(to)),
             _ if from == me => Err(HandshakeRefusal::Mine(from)),
             // An unknown server may dial in either direction, because no member dials it.
             _ if self.is_accepted_unknown(from) => Ok(()),
             HandshakeRole::Listens { known, .. } if !known.contains(&from) => Err(HandshakeRefusal::Unknown(from)),
-            HandshakeRole::Listens { unreachable, .. } if from < me && !unreachable.contains(&from) => {
+            HandshakeRole::Listens { unreachable, .. } if from < me && !unreachable.contains(&from) && self.verdict.is_none() => {
                 Err(HandshakeRefusal::Direction(from))
             }
             _ => Ok(()),

@@ -8,6 +8,7 @@
 //! There is no socket, clock or randomness here; nonces are inputs. TLS encrypts the frames if the servers have a peer secret or
 //! certificates.
 
+mod duplicates;
 mod handshake;
 mod queue;
 mod receive;
@@ -19,6 +20,8 @@ mod secret;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use duplicates::{IdHolders, IdStandby, IdVerdict};
 pub use handshake::{HANDSHAKE_BYTES_MAX, HandshakeOutcome, PeerHandshake, PeerHello, TlsBinding};
 pub use queue::{Reassembly, SendQueue};
 pub use receive::{FrameReceiver, PeerFrame, PeerFrameError, ReceiveBuffers};

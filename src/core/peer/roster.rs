@@ -23,7 +23,8 @@ pub struct ReplicationView<'a> {
     pub membership: Option<&'a Members>,
     /// The newest membership that a peer has announced.
     pub reported: Option<&'a Members>,
-    /// On the leader: the membership of an authorized reconfig request that failed because its new voters had not caught up.
+    /// A membership whose new voters must catch up first: that of an authorized reconfig request on the leader, or an edited server list
+    /// that the voters which it keeps run with.
     pub requested: Option<&'a Members>,
     /// The leader that this server follows.
     pub leader: Option<u16>,

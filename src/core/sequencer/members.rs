@@ -52,7 +52,7 @@ impl Sequencer {
         ReplicationView {
             membership: self.zab.logged_members().or(self.lists.membership()),
             reported: self.lists.reported(),
-            requested: self.leadership.leader().and_then(|leader| leader.requested.as_ref()),
+            requested: self.leadership.leader().and_then(|leader| leader.requested.as_ref()).or(self.lists.upcoming()),
             leader: if let RoleStatus::Following { leader, .. } = role { Some(leader) } else { None },
             has_history,
             serving: self.serves(),
@@ -95,7 +95,7 @@ impl Sequencer {
     /// Validates a reconfig request and returns the resulting membership.
     pub(super) fn validate_reconfig(&mut self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
         if !self.config.members.may_change {
-            return Err(Code::RECONFIG_DISABLED);
+            return self.validate_confirmation(context, wanted);
         }
         if self.config.members.configured.is_none() {
             return Err(Code::UNIMPLEMENTED);
@@ -105,11 +105,7 @@ impl Sequencer {
         if wanted.version != -1 && wanted.version as u64 != current.version {
             return Err(Code::BAD_VERSION);
         }
-        let members = match &wanted.members {
-            Some(all) => Members::parse(all),
-            None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),
-        };
-        let members = members
+        let members = requested_members(wanted, &current)
             .map_err(|bad| bad.to_string())
             .and_then(|members| members.servers().iter().try_for_each(|server| check_addresses(server, &current)).map(|()| members));
         let members = members.map_err(|bad| {
@@ -132,6 +128,26 @@ impl Sequencer {
         self.prepare.existing(context, CONFIG, perm::WRITE)?;
         self.leadership.expect_leader().requested = None;
         Ok(members)
+    }
+
+    /// With reconfiguration disabled, a reconfig can only confirm an edited list, by removing the same voters. Returns that list.
+    ///
+    /// The list is an operator's own, so the right to administer the root suffices. An ensemble without ACLs then needs no super user.
+    fn validate_confirmation(&self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
+        let ((list, removed), current) = self.lists.unconfirmed().zip(self.lists.membership()).ok_or(Code::RECONFIG_DISABLED)?;
+        let requested = requested_members(wanted, current).map_err(|_| Code::RECONFIG_DISABLED)?;
+        if removed.iter().any(|server| requested.get(*server).is_some()) {
+            return Err(Code::RECONFIG_DISABLED);
+        }
+        if wanted.version != -1 && wanted.version as u64 != current.version {
+            return Err(Code::BAD_VERSION);
+        }
+        self.prepare.existing(context, CONFIG, perm::WRITE).or_else(|_| self.prepare.existing(context, "/", perm::ADMIN))?;
+        if !self.zab.are_ids_readable(list, current) || !self.zab.could_commit(&Ensemble::from(list)) {
+            return Err(Code::NEW_CONFIG_NO_QUORUM);
+        }
+        tracing::info!(members = %list.in_one_line(), "a client has confirmed the configured server list");
+        Ok(list.clone())
     }
 
     /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
@@ -208,6 +224,13 @@ impl Sequencer {
         let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
         self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
         self.on_members_committed(members);
+    }
+}
+
+fn requested_members(wanted: &ReconfigRequest<'_>, current: &Members) -> Result<Members, MembershipError> {
+    match &wanted.members {
+        Some(all) => Members::parse(all),
+        None => current.changed(wanted.joining.as_deref(), wanted.leaving.as_deref()),
     }
 }
 

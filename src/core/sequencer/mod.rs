@@ -237,6 +237,15 @@ impl Sequencer {
     /// See [`Zab::no_leader_reason`].
     pub fn no_leader_reason(&self) -> Option<String> {
         let obstacle = self.zab.no_leader_reason()?;
+        let is_new = |members: &&Members| members.get(self.server()).is_none() && self.zab.appended().zxid == Zxid::ZERO;
+        if let Some(members) = self.lists.reported().filter(is_new) {
+            let ids: Vec<String> = members.servers().iter().map(|server| server.id.to_string()).collect();
+            return Some(format!(
+                "this new server waits for the leader of the current members, servers {}. A quorum of them must be running, and must \
+                 admit this server by an edited server list or `falconer members add`",
+                ids.join(", ")
+            ));
+        }
         Some(match self.lists.pending().filter(|_| self.conflict().is_none()) {
             Some(_) => format!(
                 "{obstacle}. The edited server list needs a quorum of the current voters too. If they are gone for good, rebuild the \

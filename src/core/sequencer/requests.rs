@@ -311,12 +311,13 @@ fn session_id(server: u16, zxid: Zxid, is_taken: impl Fn(i64) -> bool) -> i64 {
     (0..=0xff).map(|bits| id ^ bits << 48).find(|id| !is_taken(*id)).unwrap_or(id)
 }
 
-/// Returns whether a request is rejected while memory or disk space is short. A new session is not: a client needs one to delete nodes.
+/// Returns whether a request is rejected while memory or disk space is short. No remedy is: a client needs a session to delete nodes,
+/// and a reconfig to remove the server that is short.
 fn grows(submit: &SubmitRequest<'_>) -> bool {
     let shrinks = |opcode| matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CHECK);
     match submit.opcode {
         op::CREATE_SESSION | op::ATTACH_SESSION | opcode::CLOSE_SESSION | op::FORGET => false,
-        LEAD | op::LEADS | opcode::SYNC | op::BARRIER => false,
+        LEAD | op::LEADS | opcode::RECONFIG | opcode::SYNC | op::BARRIER => false,
         opcode::MULTI => {
             !matches!(Request::decode(submit.opcode, submit.body), Ok(Request::Multi(ops)) if ops.iter().all(|op| shrinks(op.opcode())))
         }

@@ -3,7 +3,8 @@
 //! Each server announces its configured list on every link. With reconfiguration disabled the lists are authoritative, and the leader
 //! proposes one as the membership when
 //! - a majority of the current voters that it keeps run with it, and not with the current membership,
-//! - one of them started with data, because a server that has lost its disk may have lost the edits to its file too, and
+//! - one of them started with data, because a server that has lost its disk may have lost the edits to its file too,
+//! - if it takes the vote of any server, a second file has it too or an operator has confirmed it, and
 //! - the servers that run with it and have caught up are a quorum of its voters.
 //!
 //! The first condition keeps the membership from alternating between two lists. Joint consensus makes each change safe.
@@ -62,14 +63,27 @@ pub struct PendingListChange {
     pub configured_on: Vec<u16>,
     /// The other servers in the list.
     pub waiting_for: Vec<u16>,
-    /// Enough of the current voters run with the list.
-    is_approved: bool,
+    approval: Approval,
+}
+
+/// How far the servers' files support a list, in ascending order.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Approval {
+    /// Too few of the current voters that it keeps run with it.
+    Lacking,
+    /// It is in one file only, and removes these voters.
+    NeedsConfirmation(Vec<u16>),
+    Approved,
 }
 
 impl fmt::Display for PendingListChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ids = |ids: &[u16]| ids.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         write!(f, "the server list in the configuration of server {} differs from the membership", ids(&self.configured_on))?;
+        if let Approval::NeedsConfirmation(removed) = &self.approval {
+            let command = format!("falconer members remove {}", ids(removed).replace(',', ""));
+            return write!(f, "; no other file agrees to remove the voters {}. If that is intended, run `{command}`", ids(removed));
+        }
         match self.waiting_for.as_slice() {
             [] => write!(f, "; it takes effect once a quorum of the current voters is running and the new ones have caught up"),
             waiting => write!(f, "; to apply it, start or restart these servers with the same list: {}", ids(waiting)),
@@ -113,6 +127,18 @@ impl ServerLists {
 
     pub fn pending(&self) -> Option<&PendingListChange> {
         self.pending.as_ref()
+    }
+
+    /// Returns the list that takes effect once its servers have caught up. The current members must therefore accept those servers.
+    pub fn upcoming(&self) -> Option<&Members> {
+        let change = self.pending.as_ref().filter(|change| change.approval != Approval::Lacking && !mutant!(RejectsUpcomingServers))?;
+        Some(&change.members)
+    }
+
+    /// Returns the list that waits for an operator's confirmation, and the voters that it removes.
+    pub fn unconfirmed(&self) -> Option<(&Members, &[u16])> {
+        let PendingListChange { members, approval: Approval::NeedsConfirmation(removed), .. } = self.pending.as_ref()? else { return None };
+        Some((members, removed))
     }
 
     pub fn reported(&self) -> Option<&Members> {
@@ -176,7 +202,7 @@ impl ServerLists {
 
     /// Returns the membership that should be proposed, if any. `is_caught_up` tells whether a server could acknowledge it.
     pub fn next_membership(&self, is_caught_up: impl Fn(u16) -> bool) -> Option<&Members> {
-        let approved = self.pending.as_ref().filter(|change| change.is_approved && !mutant!(IgnoresEditedList));
+        let approved = self.pending.as_ref().filter(|change| change.approval == Approval::Approved && !mutant!(IgnoresEditedList));
         match approved {
             Some(change) => is_quorum(&change.members, |server| change.configured_on.contains(&server) && is_caught_up(server)),
             None => is_quorum(self.repaired.as_ref()?, is_caught_up),
@@ -194,7 +220,7 @@ impl ServerLists {
             .map(|server| server.id)
             .filter(|id| self.lists.contains_key(id) && self.wants_own_list(*id) && !self.runs_with(*id, current));
         let changes = differing.filter_map(|id| Some(self.change_to(self.as_membership(id)?, current)));
-        self.pending = changes.max_by_key(|change| (change.is_approved, change.configured_on.len()));
+        self.pending = changes.max_by_key(|change| (change.approval.clone(), change.configured_on.len()));
         let servers: Vec<Member> = current.servers().iter().map(|server| self.with_dialable_address(server)).collect();
         self.repaired = (servers != current.servers()).then(|| Members::new(servers, 0).ok()).flatten();
     }
@@ -203,15 +229,22 @@ impl ServerLists {
         let ids = members.servers().iter().map(|server| server.id);
         let (configured_on, mut waiting_for): (Vec<u16>, Vec<u16>) =
             ids.partition(|id| self.wants_own_list(*id) && self.runs_with(*id, &members));
-        let kept: Vec<u16> = current.servers().iter().filter(|s| !s.observer && members.get(s.id).is_some()).map(|s| s.id).collect();
+        let voters = current.servers().iter().filter(|server| !server.observer).map(|server| server.id);
+        let (kept, removed): (Vec<u16>, Vec<u16>) = voters.partition(|id| members.get(*id).is_some());
         let is_majority = |has: &dyn Fn(u16) -> bool| 2 * kept.iter().filter(|id| has(**id)).count() > kept.len();
         let is_intended = kept.iter().any(|id| configured_on.contains(id) && self.lists[id].started_with_data);
         if !is_intended && waiting_for.is_empty() {
             waiting_for.clone_from(&kept);
         }
         // A server whose own address is the only difference runs with both lists.
-        let is_approved = is_intended && is_majority(&|id| configured_on.contains(&id)) && !is_majority(&|id| self.runs_with(id, current));
-        PendingListChange { members, configured_on, waiting_for, is_approved: is_approved || mutant!(AdoptsAnyList) }
+        let is_wanted = is_intended && is_majority(&|id| configured_on.contains(&id)) && !is_majority(&|id| self.runs_with(id, current));
+        let approval = match () {
+            () if mutant!(AdoptsAnyList) => Approval::Approved,
+            () if !is_wanted => Approval::Lacking,
+            () if configured_on.len() == 1 && !removed.is_empty() && !mutant!(OneFileTakesVotes) => Approval::NeedsConfirmation(removed),
+            () => Approval::Approved,
+        };
+        PendingListChange { members, configured_on, waiting_for, approval }
     }
 
     fn wants_own_list(&self, server: u16) -> bool {
@@ -302,14 +335,17 @@ mod tests {
 
     #[test]
     fn a_list_takes_effect_once_enough_servers_run_with_it() {
-        let cases: [(&str, &[&str], Option<&str>); 14] = [
+        let cases: [(&str, &[&str], Option<&str>); 17] = [
             ("abc", &["abc", "abc", "abc"], None),
             ("abc", &["abcde", "abc", "abc", "abcde", "abcde"], None),
             ("abc", &["abcde", "abcde", "abc"], None),
             ("abc", &["abcde", "abcde", "abc", "abcde"], Some("abcde")),
             ("abcde", &["abcde", "abcde", "abc", "abcde"], None),
             ("abcde", &["abc", "abc", "abcde", "abcde", "abcde"], Some("abc")),
-            ("abc", &["a", "abc", "abc"], Some("a")),
+            ("abc", &["a", "abc", "abc"], None),
+            ("ab", &["a", "ab"], None),
+            ("abc", &["a--de", "abc", "abc"], None),
+            ("abc", &["a--de", "abc", "abc", "a--de"], Some("a--de")),
             ("a", &["a", "abc", "abc"], None),
             ("a", &["abc", "abc"], Some("abc")),
             ("abc", &["xyz", "xyz", "abc"], Some("xyz")),
@@ -331,6 +367,13 @@ mod tests {
         let lists = view("abc", &["abc", "abcde", "abc", "abcde"], false);
         assert_eq!(lists.pending().map(|change| (&change.configured_on[..], &change.waiting_for[..])), Some((&[2, 4][..], &[1, 3, 5][..])));
         assert_eq!(view("ab", &["ab", "ab", "abc"], false).pending(), None, "server 3 was removed");
+    }
+
+    #[test]
+    fn a_list_in_one_file_names_the_command_that_confirms_it() {
+        let lists = view("abc", &["a", "abc", "abc"], false);
+        assert_eq!(lists.unconfirmed(), Some((&list("a"), &[2, 3][..])));
+        assert!(lists.pending().unwrap().to_string().ends_with("run `falconer members remove 2 3`"));
     }
 
     #[test]

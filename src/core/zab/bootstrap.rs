@@ -4,6 +4,9 @@
 //! although the ensemble has grown and lives on elsewhere. Its members still dial this server, so the server waits for them, and
 //! does not bootstrap once one of them has reported a history.
 //!
+//! A server that is a quorum by itself needs no other server's vote, so it first asks all that it lists, observers included. It bootstraps
+//! once each has reported that it is empty or has had time to connect.
+//!
 //! A standalone server that is restarted with a list of new, empty servers has a history but no membership. It leads alone at first, and
 //! adds the others by joint consensus once they have its data.
 
@@ -15,11 +18,16 @@ use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How many election timeouts a server that is a quorum by itself waits for a listed server to connect.
+const CONNECT_TIMEOUTS: u64 = 7;
+
 pub(super) struct BootstrapGuard {
-    /// The end of [`super::ZabConfig::bootstrap_delay_ms`], counted from the first tick.
-    delay_ends_ms: Option<u64>,
-    /// Peers outside our voters whose last report showed a history. An entry outlives the link that it came on.
+    /// The time of the first tick.
+    started_ms: Option<u64>,
+    /// Peers whose last report showed a history, and whose votes a bootstrap does not need. An entry outlives the link that it came on.
     peers_with_history: BTreeSet<u16>,
+    /// Peers that have reported where their logs end.
+    reporters: BTreeSet<u16>,
     /// This server, under its current id, wrote the end of its log as the leader. A copy of its directory on another server did not.
     wrote_own_log: bool,
 }
@@ -27,33 +35,49 @@ pub(super) struct BootstrapGuard {
 impl BootstrapGuard {
     pub fn new(server: u16, promise: EpochPromise, last: Zxid) -> BootstrapGuard {
         let wrote_own_log = promise.to == u64::from(server) && promise.epoch == last.epoch() && last.counter() > 0;
-        BootstrapGuard { delay_ends_ms: None, peers_with_history: BTreeSet::new(), wrote_own_log }
+        BootstrapGuard { started_ms: None, peers_with_history: BTreeSet::new(), reporters: BTreeSet::new(), wrote_own_log }
     }
 }
 
 impl Zab {
     pub(super) fn start_bootstrap_delay(&mut self) {
-        self.bootstrap.delay_ends_ms.get_or_insert(self.now_ms + self.config.bootstrap_delay_ms);
+        self.bootstrap.started_ms.get_or_insert(self.now_ms);
     }
 
-    /// Notes where the log of `peer` ends. The election itself checks the voters.
+    fn has_run_for(&self, ms: u64) -> bool {
+        ms == 0 || self.bootstrap.started_ms.is_some_and(|started_ms| self.now_ms >= started_ms + ms)
+    }
+
+    pub(super) fn is_quorum_by_itself(&self) -> bool {
+        self.voters.is_quorum(|server| server == self.me())
+    }
+
+    /// Notes where the log of `peer` ends. The election itself checks the voters that it needs.
     pub(super) fn note_history(&mut self, peer: u16, last: LogPosition) {
-        if last.zxid > Zxid::ZERO && !self.voters.is_voter(peer) {
+        self.bootstrap.reporters.insert(peer);
+        if last.zxid > Zxid::ZERO && (!self.voters.is_voter(peer) || self.is_quorum_by_itself()) {
             self.bootstrap.peers_with_history.insert(peer);
         } else {
             self.bootstrap.peers_with_history.remove(&peer);
         }
     }
 
-    /// Whether a server outside our voters holds a history.
+    /// Whether a server whose vote a bootstrap does not need holds a history.
     pub(super) fn is_history_elsewhere(&self) -> bool {
         !self.bootstrap.peers_with_history.is_empty() && !mutant!(BootstrapsBesideEnsemble)
     }
 
     /// Whether an existing ensemble has had time to dial this server, or an operator has said that there is none.
     pub(super) fn has_waited_to_bootstrap(&self) -> bool {
-        let is_over = self.config.bootstrap_delay_ms == 0 || self.bootstrap.delay_ends_ms.is_some_and(|ends_ms| self.now_ms >= ends_ms);
+        let is_over = self.has_run_for(self.config.bootstrap_delay_ms) && (!self.is_quorum_by_itself() || self.has_asked_all());
         is_over || self.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
+    }
+
+    /// Whether every listed server has reported its log, or has had time to connect and has not.
+    fn has_asked_all(&self) -> bool {
+        let is_absent = |server| !self.outbox.is_up(server) && self.has_run_for(CONNECT_TIMEOUTS * self.config.election_timeout_ms);
+        let is_done = |server| server == self.me() || self.bootstrap.reporters.contains(&server) || is_absent(server);
+        self.voters.servers().all(is_done) || mutant!(SoleVoterAsksNoObserver)
     }
 
     /// Whether this server holds a history that no ensemble has replicated yet, such as a standalone server's.
@@ -75,7 +99,7 @@ impl Zab {
         let peers: Vec<String> = self.bootstrap.peers_with_history.iter().map(u16::to_string).collect();
         (self.is_empty() && !peers.is_empty()).then(|| {
             format!(
-                "this server is empty, but servers that are not voters in its configuration have data: {}. It joins them when they have a \
+                "this server is empty, but other servers have data: {}. It joins them when they have a \
                  leader. To start a new ensemble instead, stop them and restart this server",
                 peers.join(", ")
             )

@@ -170,6 +170,13 @@ impl Zab {
             return Some(format!("too few voters are responding; no response from: {silent}"));
         }
         if replies.values().all(|reply| reply.last.zxid == Zxid::ZERO) && self.is_empty() {
+            if self.disk.replaces_corrupt_disk() {
+                let remedy = "restore a backup, or rebuild the ensemble from the quarantined files with `falconer recover`";
+                return Some(match silent.is_empty() {
+                    true => format!("this server has quarantined its files, and no other voter has data; {remedy}"),
+                    false => format!("this server has quarantined its files; start these servers: {silent}. If none has data, {remedy}"),
+                });
+            }
             return (!silent.is_empty()).then(|| {
                 format!(
                     "no server has data, and bootstrapping needs all voters; no response from: {silent}. If the ensemble is new, \
@@ -416,11 +423,13 @@ impl Zab {
         // A bootstrap must be unanimous, so that no server is excluded permanently, unless an operator has declared the ensemble new.
         let is_elected = voters.is_quorum(is_intact) || voters.is_unanimous(member) && !mutant!(OldCopiesNeverVote);
         let leads_alone = !is_elected && self.may_lead_alone(replies);
+        let may_bootstrap = self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap();
+        let is_declared_new = self.may_bootstrap_by_majority() && replies.values().all(|r| r.last.zxid == Zxid::ZERO);
         let term = if self.disk.is_member() && !self.is_empty() && (is_elected || leads_alone) {
             EpochKind::Vote
-        } else if self.is_empty() && !self.knows_of_history() && self.has_waited_to_bootstrap() && voters.is_unanimous(is_empty) {
+        } else if may_bootstrap && voters.is_unanimous(is_empty) {
             EpochKind::Bootstrap
-        } else if self.may_bootstrap_by_majority() && replies.values().all(|r| r.last.zxid == Zxid::ZERO) && voters.is_quorum(founds) {
+        } else if is_declared_new && voters.is_quorum(founds) || may_bootstrap && self.is_quorum_by_itself() {
             EpochKind::Found
         } else {
             return;

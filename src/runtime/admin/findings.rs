@@ -7,6 +7,7 @@ use super::membership::ListedServer;
 use super::status::{DiskUsage, LearnerStatus, ServerStatus};
 use super::{CertificateStatus, ServerMode};
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// The result of querying one server for its status.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -83,6 +84,7 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
     found.learners(servers);
     found.differences(servers);
     found.list_change(servers);
+    found.duplicate_ids(servers);
     found.0.sort_by_key(|finding| finding.severity);
     found.0
 }
@@ -294,6 +296,15 @@ impl FindingList {
         if let Some(change) = changes.min_by_key(|change| change.waiting_for.len()) {
             let advice = "To keep the current membership instead, restart the servers that have the other list with the current one.";
             self.add(Severity::Warning, format!("Pending change: {}.", change.description), advice);
+        }
+    }
+
+    /// Reports each duplicate id that serving servers know of once.
+    fn duplicate_ids(&mut self, servers: &[SurveyedServer]) {
+        let serving = servers.iter().filter_map(|seen| seen.status.as_ref()).filter(|status| status.serving);
+        let conflicts = serving.filter_map(|status| status.obstacle.strip_prefix("duplicate ")?.split_once(". "));
+        for (what, advice) in conflicts.collect::<BTreeSet<_>>() {
+            self.add(Severity::Warning, format!("Duplicate {what}."), format!("{advice}."));
         }
     }
 

@@ -206,7 +206,7 @@ pub struct ReplicationStats {
     pub mode: ServerMode,
     /// Role and phase in ZooKeeper's terms, such as `leading - broadcast`.
     pub state: &'static str,
-    /// The reason this server has no leader; empty if it has one.
+    /// The reason this server is not ready. On a server that is ready, a duplicate server id that it knows of, or else empty.
     pub obstacle: String,
     /// Describes committed writes that only this server has.
     pub data_loss: Option<String>,

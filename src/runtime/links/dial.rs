@@ -50,7 +50,10 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
     // The failed attempts since the peer showed that it is running.
     let mut failures: Option<usize> = None;
     loop {
-        match attempt(shared, peer, place) {
+        let is_probe = shared.conflicts().standby.is_active();
+        let outcome = attempt(shared, peer, place, is_probe);
+        record_outcome(shared, peer.server, outcome.as_ref().err());
+        match outcome {
             Ok((stream, established, tls)) => {
                 let since = Instant::now();
                 shared.hand_over(stream, established, tls);
@@ -64,6 +67,9 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
             }
             // The peer knows this server and is the side that dials.
             Err(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => pause = PAUSE_MAX,
+            // The conflict is logged once it is certain.
+            Err(LinkFailure::Id(_)) => {}
+            Err(_) if is_probe => place = places.next().expect("the iterator cycles"),
             Err(why) => {
                 let address = format!("{}:{}", place.0, place.1);
                 let source = LinkFailureSource::Server(peer.server);
@@ -96,6 +102,20 @@ fn dial(shared: &ConnectorState, peer: &PeerAddress, words: &Receiver<DiallerEve
     }
 }
 
+/// Keeps what an attempt reveals about this server's id and about the reason for a missing link.
+fn record_outcome(shared: &ConnectorState, peer: u16, failure: Option<&LinkFailure>) {
+    match failure {
+        Some(LinkFailure::Id(verdict)) => shared.conflicts().on_verdict(peer, *verdict),
+        _ => shared.conflicts().standby.on_unreachable(peer),
+    }
+    match failure {
+        // The peer dials, so the listener learns of any refusal.
+        Some(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => {}
+        Some(LinkFailure::Refused(refusal)) => drop(shared.refusals().insert(peer, refusal.to_string())),
+        _ => drop(shared.refusals().remove(&peer)),
+    }
+}
+
 /// Returns a random duration between half of `pause` and all of it, so that servers started together do not dial in step.
 fn jitter(pause: Duration) -> Duration {
     let part = u32::from(nonce()[0]);
@@ -106,9 +126,11 @@ fn attempt(
     shared: &ConnectorState,
     peer: &PeerAddress,
     place: &(String, u16),
+    is_probe: bool,
 ) -> Result<(TcpStream, HandshakeOutcome, Option<PeerTlsSession>), LinkFailure> {
     let (stream, credentials, mut first) = (connect(shared, place)?, shared.credentials.get(), Vec::new());
-    let mut handshake = PeerHandshake::dial(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
+    let begin = if is_probe { PeerHandshake::probe } else { PeerHandshake::dial };
+    let mut handshake = begin(shared.introduction(), peer.server, credentials.secret.clone(), nonce(), &mut first);
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::dial);
     let timeout = shared.handshake_timeout();
     let outcome =
@@ -116,7 +138,8 @@ fn attempt(
     if matches!(outcome, Err(LinkFailure::Late)) {
         shared.set_handshake_timeout(2 * timeout);
     }
-    Ok((stream, outcome?, tls))
+    let outcome = outcome?;
+    handshake.id_verdict().map_or(Ok((stream, outcome, tls)), |verdict| Err(LinkFailure::Id(verdict)))
 }
 
 /// Resolves the host and connects to the first address that accepts.

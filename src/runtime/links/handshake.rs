@@ -3,7 +3,7 @@
 
 use super::{PeerAddress, PeerCredentials};
 use falconer_auth::tls::{PeerTlsSession, is_not_tls};
-use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, PeerHandshake};
+use falconer_core::peer::{HandshakeOutcome, HandshakeRefusal, IdVerdict, PeerHandshake};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ pub enum LinkFailure {
     Plain,
     #[error("{0}")]
     Io(io::Error),
+    #[error("another process has this server's id, or had it until recently")]
+    Id(IdVerdict),
 }
 
 pub fn io(error: io::Error) -> LinkFailure {

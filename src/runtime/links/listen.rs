@@ -149,6 +149,9 @@ fn on_connection(
 
 /// Runs the handshake on an accepted connection and logs any failure.
 fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr) -> Option<(HandshakeOutcome, Option<PeerTlsSession>)> {
+    if shared.conflicts().standby.is_active() {
+        return None;
+    }
     let (credentials, peers, me) = (shared.credentials.get(), shared.peers(), shared.introduction());
     let known: Vec<u16> = peers.iter().map(|peer| peer.server).collect();
     // The `admission` module explains this rule. An empty server whose stale file lists no peer must hear from its ensemble.
@@ -158,10 +161,15 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
     let begin = if accepts_unlisted { PeerHandshake::listen_to_new } else { PeerHandshake::listen };
     let mut handshake = begin(me, known.clone(), credentials.secret.clone(), nonce());
     handshake.accept_from_unreachable(shared.unreachable().iter().copied().collect());
+    handshake.set_holders(shared.conflicts().holders.clone());
     let mut tls = credentials.tls.as_ref().map(PeerTlsConfig::listen);
     let result = DeadlineSocket::new(stream, shared.handshake_timeout())
         .and_then(|socket| run_handshake(socket, &credentials, tls.as_mut(), peers.iter(), &mut handshake, Vec::new()));
     let failure = match result {
+        Ok(HandshakeOutcome { peer, .. }) if handshake.id_verdict().is_some() => {
+            shared.conflicts().holders.on_rejected(peer.server, peer.incarnation, address);
+            return None;
+        }
         Ok(established) => return Some((established, tls)),
         Err(failure) => failure,
     };
@@ -177,6 +185,10 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
     };
     // The claimed id is unverified, so it labels the message only if it is a known peer's.
     let peer = handshake.claimed().filter(|server| known.contains(server));
+    // The cluster ids are compared after the proof, so this refusal concerns the real peer.
+    if let (Some(peer), LinkFailure::Refused(HandshakeRefusal::Cluster { .. })) = (peer, &failure) {
+        shared.refusals().insert(peer, why.clone());
+    }
     shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::from(&failure), peer, Some(&address.to_string()), &why);
     None
 }

@@ -16,6 +16,7 @@ use falconer_core::log::{is_data_file, segment, superblock};
 use falconer_wire::aligned::AlignedBuf;
 use reserve::DiskReserve;
 use shortage::FileRole;
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -27,6 +28,9 @@ const LOCK: &str = "lock";
 const PROBE: &str = "probe";
 /// Staging directory for corrupt files while they are being quarantined.
 const QUARANTINE_STAGING: &str = "damaged";
+
+/// Besides the first quarantine directory, which has the data from before a recurring fault, this many of the latest are kept.
+const LATEST_QUARANTINES_KEPT: usize = 2;
 
 /// Returns the name of the quarantine directory with this number.
 fn quarantine_dir_name(number: impl std::fmt::Display) -> String {
@@ -41,7 +45,11 @@ pub fn outside_quarantine(dir: &Path) -> &Path {
 
 fn is_quarantine(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name == QUARANTINE_STAGING || name.strip_prefix(&quarantine_dir_name("")).is_some_and(|number| number.parse::<u32>().is_ok())
+    name == QUARANTINE_STAGING || quarantine_number(path).is_some()
+}
+
+fn quarantine_number(path: &Path) -> Option<u32> {
+    path.file_name()?.to_str()?.strip_prefix(&quarantine_dir_name(""))?.parse().ok()
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -140,11 +148,20 @@ impl FileDisk {
     }
 
     /// Moves the data files into a new quarantine directory and returns its path. Completes a move that a crash interrupted.
+    /// Deletes the earlier quarantine directories that exceed the limit.
     pub fn quarantine(&self) -> Result<PathBuf, FilesError> {
         let mut dirs = vec![&self.data_dir];
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
-        let is_free = |number: &u32| !dirs.iter().any(|dir| dir.join(quarantine_dir_name(*number)).exists());
-        let number = (1..).find(is_free).expect("an unused number exists");
+        let earlier: BTreeSet<u32> = self.quarantine_dirs().filter_map(|path| quarantine_number(&path)).collect();
+        let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
+        for surplus in earlier.iter().skip(1).rev().skip(LATEST_QUARANTINES_KEPT - 1) {
+            for path in dirs.iter().map(|dir| dir.join(quarantine_dir_name(surplus))).filter(|path| path.exists()) {
+                match std::fs::remove_dir_all(&path) {
+                    Ok(()) => tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size"),
+                    Err(error) => tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory"),
+                }
+            }
+        }
         for dir in &dirs {
             let moving = dir.join(QUARANTINE_STAGING);
             DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| io_error_at(&moving, error))?;

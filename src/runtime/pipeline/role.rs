@@ -4,6 +4,8 @@ use super::PipelineDriver;
 use crate::admin::status::ListChangeStatus;
 use crate::admin::{Learner, ReplicationStats, ServerMode};
 use crate::lifecycle::LifecycleEvent;
+use crate::links::PeerConnector;
+use crate::peers::PeerLinkDriver;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::sequencer::{PendingListChange, SequencerStats};
 use falconer_core::timing::LatencyHistogram;
@@ -79,7 +81,7 @@ impl PipelineDriver {
         self.log_list_change(now);
         if standing == RoleStatus::Looking && now.ms >= self.role_tracker.explain_ms && self.role_tracker.last_logged == Some(standing) {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
-            self.pipeline.node().no_leader_reason().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
+            self.obstacle().iter().for_each(|reason| tracing::warn!(%reason, "still no leader"));
         }
         if self.role_tracker.last_logged == Some(standing) {
             return;
@@ -95,6 +97,16 @@ impl PipelineDriver {
             }
             self.role_tracker.since_ms = now.ms;
         }
+    }
+
+    /// Returns a duplicate server id, or else the reason why this server has no leader.
+    fn obstacle(&self) -> Option<String> {
+        let links = self.peers.as_ref().map(PeerLinkDriver::connector);
+        links.and_then(PeerConnector::id_conflict).or_else(|| {
+            let mut reasons = vec![self.pipeline.node().no_leader_reason()?];
+            reasons.extend(links.into_iter().flat_map(PeerConnector::refusals));
+            Some(reasons.join("; "))
+        })
     }
 
     /// Logs which servers still have to restart with an edited server list, whenever that changes.
@@ -152,7 +164,7 @@ impl PipelineDriver {
         Some(ReplicationStats {
             mode,
             state,
-            obstacle: self.pipeline.node().no_leader_reason().unwrap_or_default(),
+            obstacle: self.obstacle().unwrap_or_default(),
             data_loss: self.pipeline.node().conflict().map(|conflict| conflict.to_string()),
             list_change: self.pipeline.node().pending_list_change().map(ListChangeStatus::from),
             leader,

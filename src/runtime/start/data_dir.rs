@@ -5,7 +5,7 @@
 
 use super::random;
 use crate::config::{Config, DataDirConfig};
-use crate::lifecycle::StartError;
+use crate::lifecycle::{self, StartError};
 use crate::os::files::FileDisk;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
@@ -22,6 +22,7 @@ pub(super) fn recover(
     is_new: bool,
     settled: impl FnOnce() -> Option<recovery::SnapshotVerdict>,
 ) -> Result<RecoveredLog, StartError> {
+    lifecycle::pause_after_repeated_restarts();
     // Recovery reports why a superblock is unreadable.
     let superblock = Superblock::read(disk).ok().flatten().map(|(superblock, _)| superblock);
     if disk.is_quarantine_pending() {

@@ -37,7 +37,9 @@ impl World {
                 }
                 ProcessEffect::Truncated(to) => self.invariants.truncated(server, to),
                 ProcessEffect::Published(batch) => {
+                    let before = falconer_core::zab::voters::members_in(&batch).map(|_| self.invariants.ensemble().clone());
                     if self.invariants.published(server, &batch) {
+                        before.iter().for_each(|before| self.check_votes_kept(before));
                         self.checker.observe(&batch, self.now_ms());
                     }
                 }

@@ -24,6 +24,7 @@ impl World {
     /// Injects an operator's fault and returns its name; `None` for other faults or if it is not possible yet.
     pub(super) fn inject_as_operator(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         match fault {
+            SimFault::EditList { server, list, .. } if !list.has(server) => self.start_duplicate(list.voters, index),
             SimFault::EditList { server, list, down_ms } => {
                 self.edit_list(server, list, down_ms * 1000);
                 Some("edited list")
@@ -86,6 +87,17 @@ impl World {
             self.crash(server, false, 0);
         }
         true
+    }
+
+    /// Asserts that, unless clients reconfigure, a server of `before` has lost its vote only if more than one file takes it (M1).
+    pub(super) fn check_votes_kept(&self, before: &Ensemble) {
+        for voter in before.voters().filter(|voter| !self.plan.reconfigures && !self.invariants.ensemble().is_voter(*voter)) {
+            let takes_vote = |(server, machine): &(&u16, &SimMachine)| match machine.has_stale_config {
+                true => **server != voter,
+                false => machine.list.is_some_and(|list| voter > list.voters),
+            };
+            assert!(self.machines.iter().filter(takes_vote).count() > 1, "M1: one file takes the vote of server {voter}");
+        }
     }
 
     /// Whether `from` dials `to` at the address on which it listens, and is accepted. Without edits, all servers know each other.
