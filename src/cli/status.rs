@@ -10,6 +10,7 @@ use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
 use falconer_runtime::admin::membership;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
+use falconer_runtime::admin::stop_check::check_stop;
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{self, SurveyOptions, survey};
 use falconer_wire::members::decode_optional_id;
@@ -24,8 +25,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Show the status of all servers of an ensemble, and any problems.
 ///
-/// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1 if there is any problem. With --json,
-/// the field `state` is "healthy", "warning" or "outage".
+/// REQUESTS and LOG P99, the p99 latency of log writes, cover the last minute. The exit code is 1 if there is any problem other than
+/// mixed versions. With --json, the field `state` is "healthy", "warning" or "outage".
 #[derive(Args, Debug)]
 pub struct StatusCommand {
     /// One server is enough; the other members are discovered. Default: 127.0.0.1:2181.
@@ -34,6 +35,9 @@ pub struct StatusCommand {
     /// Print the full status as JSON.
     #[arg(long)]
     json: bool,
+    /// Only check whether a server can be stopped now without losing the quorum, and exit with 1 if not. Default: the one in --server.
+    #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "json")]
+    can_stop: Option<Option<u16>>,
     /// How long to wait for each server, such as 2s. Default: 450ms, plus a few round trips.
     #[arg(long, value_name = "DURATION", value_parser = crate::duration::parse_duration)]
     timeout: Option<Duration>,
@@ -41,7 +45,7 @@ pub struct StatusCommand {
     tls: TlsOptions,
 }
 
-/// Exits with 0 if there are no findings, and with 1 otherwise.
+/// Exits with 0 if there are no findings other than those of a rolling upgrade, and with 1 otherwise.
 pub fn run(arguments: &StatusCommand) -> Exit {
     let (addresses, tls) = match arguments.tls.servers(arguments.server.as_deref()) {
         Ok(servers) => servers,
@@ -50,7 +54,11 @@ pub fn run(arguments: &StatusCommand) -> Exit {
             return error.exit();
         }
     };
-    let found = survey(&addresses, &SurveyOptions { patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX), tls });
+    let options = SurveyOptions { patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX), tls };
+    if let Some(id) = arguments.can_stop {
+        return can_stop(id, &addresses, &options);
+    }
+    let found = survey(&addresses, &options);
     let wrong = findings(&found.servers, &found.listed);
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));
@@ -58,7 +66,25 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     } else {
         page(&found.servers, &wrong, std::io::stdout().is_terminal())
     };
-    print(text, if wrong.is_empty() { Exit::Clean } else { Exit::Failed })
+    print(text, if wrong.iter().all(Finding::is_part_of_upgrade) { Exit::Clean } else { Exit::Failed })
+}
+
+fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> Exit {
+    let id = match (id, addresses) {
+        (Some(id), _) => Ok(id),
+        (None, [address]) => survey::status(address, options)
+            .map(|status| status.id)
+            .map_err(|error| format!("{address} is not responding: {}.", survey::describe_error(&error))),
+        (None, _) => {
+            let error = CliError::Usage("--can-stop needs a server id if --server names several servers".into());
+            stderr_line!("{error}");
+            return error.exit();
+        }
+    };
+    match id.and_then(|id| check_stop(&survey(addresses, options).servers, id)) {
+        Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),
+        Err(why) => print(format!("{}\n", Escaped(why)), Exit::Failed),
+    }
 }
 
 /// Names an ensemble, its address and its current content, for a prompt.

@@ -225,7 +225,7 @@ impl AdminHandler {
         let data_dir_bytes = directory_bytes(&self.data_dir);
         let log_dir_bytes = if self.log_dir == self.data_dir { data_dir_bytes } else { directory_bytes(&self.log_dir) };
         ServerStats {
-            serving: self.server.is_serving() || reads_only,
+            serving: self.server.is_ready() || reads_only,
             loading: self.progress.loading(),
             loaded_in_ms: self.progress.took_ms(),
             mode,

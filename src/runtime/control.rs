@@ -248,6 +248,8 @@ pub struct ServerShared {
     pub audit: Option<AuditLog>,
     /// True while clients are served: there is a leader, and its epoch is committed on this server.
     pub serving: AtomicBool,
+    /// True while clients are served and this server counts for the quorum.
+    pub(crate) ready: AtomicBool,
     /// True if the last core serves ZooKeeper learners.
     pub expects_learners: bool,
     /// The leader, once its epoch is established on this server. Maintained only if `expects_learners`.
@@ -277,6 +279,7 @@ impl ServerShared {
             certificates: CertificateState::default(),
             audit,
             serving: AtomicBool::new(false),
+            ready: AtomicBool::new(false),
             expects_learners: learners,
             leader: Mutex::default(),
             outstanding: AtomicU64::new(0),
@@ -306,6 +309,10 @@ impl ServerShared {
         let now_ms = self.now().ms;
         let turned = self.cores.iter().map(|core| core.last_iteration_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
         turned.map(|ms| now_ms.saturating_sub(ms)).max().unwrap_or(0)
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Acquire)
     }
 
     pub fn is_serving(&self) -> bool {

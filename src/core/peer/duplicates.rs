@@ -90,7 +90,8 @@ impl IdHolders {
 
     /// Returns each id that two live processes have, with the address of the rejected one.
     pub fn conflicts(&self) -> impl Iterator<Item = (u16, IpAddr)> {
-        let is_confirmed = |holder: &Holder, rival: &Rival| holder.has_outlived(rival) && rival.last_ms >= rival.first_ms + PROOF_OF_LIFE_MS;
+        let is_confirmed =
+            |holder: &Holder, rival: &Rival| holder.has_outlived(rival) && rival.last_ms >= rival.first_ms + PROOF_OF_LIFE_MS;
         let rival = move |holder: &Holder| Some(holder.rivals.values().find(|rival| is_confirmed(holder, rival))?.address);
         self.holders.iter().filter_map(move |(peer, holder)| Some((*peer, rival(holder)?)))
     }

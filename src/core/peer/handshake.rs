@@ -239,9 +239,9 @@ impl PeerHandshake {
         }
         self.verdict = match self.role {
             HandshakeRole::Listens { .. } => self.holders.verdict(server, incarnation).or((flags & PROBES != 0).then_some(IdVerdict::Free)),
-            HandshakeRole::Dials { .. } => {
-                [IdVerdict::Free, IdVerdict::Held, IdVerdict::InUse].into_iter().find(|verdict| flags >> VERDICT_SHIFT & 3 == *verdict as u16)
-            }
+            HandshakeRole::Dials { .. } => [IdVerdict::Free, IdVerdict::Held, IdVerdict::InUse]
+                .into_iter()
+                .find(|verdict| flags >> VERDICT_SHIFT & 3 == *verdict as u16),
         };
         self.check_ids(server, to)?;
         self.check_certificate_name(server)?;
@@ -251,7 +251,9 @@ impl PeerHandshake {
             _ => {}
         }
         match self.role {
-            HandshakeRole::Listens { .. } => self.send_hello(server, self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT, out),
+            HandshakeRole::Listens { .. } => {
+                self.send_hello(server, self.verdict.map_or(0, |verdict| verdict as u16) << VERDICT_SHIFT, out)
+            }
             // Release 0.2.0 and older know no probes, and would replace the holder's link.
             HandshakeRole::Dials { is_probe: true, .. } if self.verdict.is_none() => return Err(HandshakeRefusal::Stranger),
             HandshakeRole::Dials { .. } => self.prove(out),

@@ -209,9 +209,10 @@ impl Sequencer {
         self.serves() && self.gate.is_open()
     }
 
-    /// Returns whether startup is complete: the server accepts clients, and the ensemble can rely on it if another server fails.
+    /// Returns whether this server is ready: it accepts clients, and the ensemble can rely on it if another server fails. Every signal of
+    /// readiness derives from this. A server that still replays past memberships cannot know yet whether it is a voter.
     pub fn has_started(&self) -> bool {
-        self.takes_clients() && !self.zab.awaits_vote()
+        self.has_caught_up() && !self.zab.awaits_vote()
     }
 
     /// Whether this server serves and its disk is admitted, so that it no longer replays past memberships.

@@ -6,6 +6,7 @@ use super::history::MINUTE_MS;
 use super::membership::ListedServer;
 use super::status::{DiskUsage, LearnerStatus, ServerStatus};
 use super::{CertificateStatus, ServerMode};
+use falconer_wire::zxid::Zxid;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
@@ -55,6 +56,16 @@ pub struct Finding {
     pub advice: String,
 }
 
+const MIXED_VERSIONS: &str = "Servers run different versions";
+
+impl Finding {
+    /// Whether a rolling upgrade causes this finding, so that it must not keep the upgrade from continuing.
+    #[doc(hidden)]
+    pub fn is_part_of_upgrade(&self) -> bool {
+        self.what.starts_with(MIXED_VERSIONS)
+    }
+}
+
 /// Free disk space that triggers a warning, and free space at which the log may soon be unable to grow.
 const DISK_LOW_PERCENT: u64 = 10;
 const DISK_OUT_PERCENT: u64 = 3;
@@ -78,6 +89,10 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
             (None, Some(why)) if seen.is_unknown() => {
                 found.add(Severity::Warning, format!("{}: {why}.", seen.name()), "Pass its client address to `falconer status --server`.");
             }
+            (None, _) if is_refused(servers, seen.id) => {
+                let what = format!("{} is running, but the other servers cannot link with it.", seen.name());
+                found.add(Severity::Warning, what, "See the reason that they report, and its log.");
+            }
             (None, why) => found.unresponsive(&seen.name(), why.as_deref().unwrap_or("no response"), servers.len() == 1),
         }
     }
@@ -85,8 +100,14 @@ pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Find
     found.differences(servers);
     found.list_change(servers);
     found.duplicate_ids(servers);
+    found.clusters(servers);
     found.0.sort_by_key(|finding| finding.severity);
     found.0
+}
+
+/// Whether a server reports that its peer handshake with server `id` is refused.
+fn is_refused(servers: &[SurveyedServer], id: u16) -> bool {
+    servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.obstacle.contains(&format!("server {id} is running, but")))
 }
 
 /// Summarizes the ensemble's health in one sentence.
@@ -122,8 +143,10 @@ pub fn health(seen: &SurveyedServer, learner: Option<&LearnerStatus>) -> String 
         () if status.integrity.corruption.is_some() => "corrupt".into(),
         () if !status.integrity.differs_from.is_empty() => "data differs".into(),
         () if !status.serving && learner.is_none() => "looking for a leader".into(),
+        () if learner.is_some_and(|learner| learner.synced && learner.is_voter && !learner.counts) => {
+            "no vote yet: it has a new disk".into()
+        }
         () if learner.is_some_and(|learner| !learner.synced) || !status.serving => "catching up".into(),
-        () if learner.is_some_and(|learner| learner.is_voter && !learner.counts) => "no vote yet: it has a new disk".into(),
         () if low => "its disk is nearly full".into(),
         () if has_slow_disk(status) => "its disk is slow".into(),
         () => "well".into(),
@@ -179,6 +202,7 @@ impl FindingList {
         let advice = format!("Start servers until {} of the {voters} voters are running and can reach each other.", voters / 2 + 1);
         let advice = match servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| !status.obstacle.is_empty()) {
             true => "See the reason that each server reports below.".into(),
+            false if servers.iter().all(|seen| seen.status.is_some()) && voters > 0 => "All servers are running. Check their logs.".into(),
             false if voters == 0 => "Start servers until a quorum is running and connected.".into(),
             false => advice,
         };
@@ -299,6 +323,19 @@ impl FindingList {
         }
     }
 
+    /// Reports members whose data belongs to different clusters, which reject each other.
+    fn clusters(&mut self, servers: &[SurveyedServer]) {
+        let members =
+            servers.iter().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
+        let mut with_data = members.filter(|(_, status)| status.zxid > Zxid::ZERO && status.cluster_id.is_some());
+        let Some((first, status)) = with_data.next() else { return };
+        if let Some((other, _)) = with_data.find(|(_, other)| other.cluster_id != status.cluster_id) {
+            let advice = "They were bootstrapped or restored separately. Choose the data to keep, and restart the other servers with empty \
+                          data directories.";
+            self.add(Severity::Warning, format!("{} and {} have the data of different clusters.", first.name(), other.name()), advice);
+        }
+    }
+
     /// Reports each duplicate id that serving servers know of once.
     fn duplicate_ids(&mut self, servers: &[SurveyedServer]) {
         let serving = servers.iter().filter_map(|seen| seen.status.as_ref()).filter(|status| status.serving);
@@ -312,7 +349,7 @@ impl FindingList {
         let answers: Vec<&ServerStatus> = servers.iter().filter_map(|seen| seen.status.as_ref()).collect();
         let Some(first) = answers.first() else { return };
         if let Some(other) = answers.iter().find(|status| status.version != first.version) {
-            let what = format!("Servers run different versions: {} and {}.", first.version, other.version);
+            let what = format!("{MIXED_VERSIONS}: {} and {}.", first.version, other.version);
             self.add(Severity::Warning, what, "This is expected during a rolling upgrade. Finish the upgrade.");
         }
         let clocks = || answers.iter().map(|status| status.now_ms).filter(|ms| *ms > 0);

@@ -20,6 +20,8 @@ pub(crate) mod node_history;
 pub(crate) mod rights;
 pub mod sessions;
 pub mod status;
+#[doc(hidden)]
+pub mod stop_check;
 pub mod top;
 pub mod web;
 
@@ -65,7 +67,7 @@ impl ServerMode {
 /// A point-in-time view of a server's stats, summed over all shards.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ServerStats {
-    /// False during startup, and while the server has no leader and is not in [`ServerMode::ReadOnly`].
+    /// True while the server is ready, which means that it serves clients and counts for the quorum, and in [`ServerMode::ReadOnly`].
     pub serving: bool,
     /// Time from startup until all data was loaded.
     pub loaded_in_ms: u64,
@@ -178,6 +180,7 @@ impl ServerStats {
         }
         let rest = if self.mode == ServerMode::ReadOnly { ", serving only read-only clients" } else { "" };
         Some(match &self.replication {
+            Some(ReplicationStats { leader: Some(_), obstacle, .. }) if !obstacle.is_empty() => obstacle.clone(),
             Some(ReplicationStats { state, obstacle, .. }) if obstacle.is_empty() => format!("no leader: {state}{rest}"),
             Some(ReplicationStats { state, obstacle, .. }) => format!("no leader: {state}{rest}. Reason: {obstacle}"),
             None => "starting".into(),

@@ -7,11 +7,13 @@ use crate::admin::api::{EnsembleHistory, MergedResponse, ServerResponses};
 use crate::admin::findings::SurveyedServer;
 use crate::admin::fourletter::{HISTORY, STATUS, TOP};
 use crate::admin::status::ServerStatus;
+use crate::admin::stop_check::check_stop;
 use crate::admin::top::Top;
+use crate::admin::web::HttpResponse;
 use crate::admin::{membership, web};
 use crate::admin_thread::query_peers;
 use crate::peer_queries::PeerResponse;
-use crate::survey::{self, SurveyOptions};
+use crate::survey::{self, Survey, SurveyOptions};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -20,7 +22,19 @@ const MEMBER_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Returns the status of all servers, and the problems found.
 pub async fn status(call: Call) -> Outcome {
-    let state = &call.state;
+    let (_, found) = survey_ensemble(&call.state).await?;
+    Ok(web::ensemble(&found.servers, &found.listed))
+}
+
+/// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 503.
+pub async fn can_stop(call: Call) -> Outcome {
+    let (id, found) = survey_ensemble(&call.state).await?;
+    let (status, text) = check_stop(&found.servers, id).map_or_else(|why| (503, why), |why| (200, why));
+    Ok(HttpResponse::text(status, text + "\n"))
+}
+
+/// Returns this server's id and the status of all members.
+async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, Survey)> {
     let stats = state.stats(*b"srvr", Box::default()).await;
     let (id, port) = (stats.settings.server_id, state.client_address.port());
     let listed = stats.settings.ensemble.as_ref().and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
@@ -32,7 +46,7 @@ pub async fn status(call: Call) -> Outcome {
     let (server, options) = (state.server.clone(), state.survey_options());
     let found =
         unblock(move || survey::complete_with(vec![own], &options, |_| Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT)))).await?;
-    Ok(web::ensemble(&found.servers, &found.listed))
+    Ok((id, found))
 }
 
 pub async fn history(call: Call) -> Outcome {

@@ -35,7 +35,7 @@ pub async fn page(call: Call, page: Page) -> Outcome {
 
 /// A server that is ready responds without the admin thread, which expensive commands may keep busy.
 pub async fn ready(call: Call) -> Outcome {
-    if call.state.server.is_serving() { Ok(HttpResponse::text(200, "ok\n")) } else { page(call, Page::Ready).await }
+    if call.state.server.is_ready() { Ok(HttpResponse::text(200, "ok\n")) } else { page(call, Page::Ready).await }
 }
 
 pub async fn command(call: Call, name: &str) -> Outcome {

@@ -31,6 +31,7 @@ fn routes() -> Vec<Route> {
         route(GET_OR_POST, "/readyz", Right::Probe, pages::ready),
         route(GET_OR_POST, "/metrics", Right::Metrics, |call| pages::page(call, Page::Metrics)),
         route(GET_OR_POST, "/statusz", Right::Status, |call| pages::page(call, Page::Status)),
+        route(GET, "/can-stop", Right::Status, ensemble::can_stop),
         route(GET, "/log", Right::Status, pages::log_usage),
         route(MethodFilter::POST, "/log", Right::Local, pages::set_log_filter),
         route(GET, "/api/openapi.json", Right::Status, |call| pages::page(call, Page::OpenApi)),

@@ -48,6 +48,8 @@ impl IdConflicts {
             ));
         }
         let (id, address) = self.own_rival.map(|(address, _)| (own, address)).or_else(|| self.holders.conflicts().next())?;
-        Some(format!("duplicate server id {id}: a second process with this id, at {address}, is rejected. Stop it, or give it an unused id"))
+        Some(format!(
+            "duplicate server id {id}: a second process with this id, at {address}, is rejected. Stop it, or give it an unused id"
+        ))
     }
 }

@@ -65,7 +65,11 @@ impl PipelineDriver {
         if serves != self.server.is_serving() {
             self.server.serving.store(serves, Ordering::Release);
         }
-        if !self.role_tracker.started && self.pipeline.node().has_started() {
+        let is_ready = self.pipeline.node().has_started();
+        if is_ready != self.server.is_ready() {
+            self.server.ready.store(is_ready, Ordering::Release);
+        }
+        if !self.role_tracker.started && is_ready {
             self.role_tracker.started = true;
             // The main thread receives this unless startup has failed.
             let _ = self.milestones.send(LifecycleEvent::Serving);
@@ -99,11 +103,15 @@ impl PipelineDriver {
         }
     }
 
-    /// Returns a duplicate server id, or else the reason why this server has no leader.
+    /// Returns a duplicate server id, or else the reason why this server is not ready.
     fn obstacle(&self) -> Option<String> {
         let links = self.peers.as_ref().map(PeerLinkDriver::connector);
         links.and_then(PeerConnector::id_conflict).or_else(|| {
-            let mut reasons = vec![self.pipeline.node().no_leader_reason()?];
+            let node = self.pipeline.node();
+            if node.takes_clients() && !node.has_started() {
+                return Some("this server has a new disk, which the quorum has not admitted yet".into());
+            }
+            let mut reasons = vec![node.no_leader_reason()?];
             reasons.extend(links.into_iter().flat_map(PeerConnector::refusals));
             Some(reasons.join("; "))
         })

@@ -1,0 +1,99 @@
+"""A server is ready when it serves clients and counts for the quorum. Every signal says so, and `status` gives the cause if it is not."""
+
+import shutil
+import signal
+import urllib.error
+import urllib.request
+
+import pytest
+import servers
+from sessions import end, kazoo_client
+from test_members import until
+from test_one_mistake import falconer
+from test_server_lists import site  # noqa: F401
+
+# ruff: noqa: F811
+
+pytestmark = [pytest.mark.time_limit(120), pytest.mark.falconer_only("ZooKeeper has no equivalent of these signals")]
+
+
+def start(site, number, count=3):
+    site.settings["admin.serverPort"] = servers.free_port()
+    return site.restart(number, count)
+
+
+def get(server, path):
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{server.settings['admin.serverPort']}{path}", timeout=5) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+    except OSError:
+        return 0, ""
+
+
+def empty(server, number):
+    shutil.rmtree(server.data_dir)
+    server.data_dir.mkdir()
+    (server.data_dir / "myid").write_text(f"{number}\n")
+
+
+def test_a_server_with_a_new_disk_is_not_ready_until_it_is_admitted(site):
+    # The leader keeps leading while the only other voter with data is suspended, but cannot commit the admission.
+    site.settings |= {"replication.election_timeout_ms": 3000, "syncLimit": 40}
+    for number in (1, 2, 3):
+        start(site, number)
+    site.wait_for(1, 2, 3)
+    new, witness = (number for number in (1, 2, 3) if number != site.leader())
+    site.kill(new)
+    empty(site.servers[new], new)
+    site.servers[witness].child.send_signal(signal.SIGSTOP)
+    server = start(site, new)
+    until("it follows", lambda: "new disk" in get(server, "/readyz")[1])
+    assert (get(server, "/readyz")[0], servers.mode(server), server.serves()) == (503, "", False)
+    assert falconer(server, "status", "--can-stop", str(witness)).returncode == 1
+    site.servers[witness].child.send_signal(signal.SIGCONT)
+    until("it is ready", lambda: get(server, "/readyz")[0] == 200)
+    until("another server can stop", lambda: falconer(server, "status", "--can-stop", str(witness)).returncode == 0)
+
+
+def test_a_rolling_restart_that_trusts_the_stop_check_keeps_the_quorum(site):
+    for number in (1, 2, 3):
+        start(site, number)
+    site.wait_for(1, 2, 3)
+    with site.load():
+        for number in (1, 2, 3):
+            server, other = site.servers[number], site.servers[number % 3 + 1]
+            until("it can stop", lambda s=server: falconer(s, "status", "--can-stop").returncode == 0)
+            site.kill(number)
+            until("no other can", lambda s=other, n=number: get(s, "/can-stop")[1].endswith(f"these voters are not ready: {n}.\n"))
+            assert (get(other, "/can-stop")[0], falconer(other, "status", "--can-stop").returncode) == (503, 1)
+            empty(server, number)
+            start(site, number)
+        until("all are back", lambda: get(site.servers[1], "/can-stop")[0] == 200)
+
+
+def advice(site, number):
+    return " ".join(finding["advice"] for finding in site.status(number)["findings"])
+
+
+def test_the_status_says_that_all_servers_have_quarantined_their_data(site):
+    site.start(3)
+    site.kill(1, 2, 3)
+    for number in (1, 2, 3):
+        (site.servers[number].data_dir / "damaged").mkdir()
+        site.restart(number, 3)
+    site.says(1, "has quarantined its files, and no other voter has data")
+    assert "Start" not in advice(site, 1)
+
+
+def test_the_status_says_that_the_servers_belong_to_different_clusters(site):
+    for number in (1, 2, 3):
+        site.restart(number, 0)
+        site.wait_for(number)
+        end(kazoo_client(site.servers[number]))
+    site.roll((1, 2, 3), 3)
+    for number in (1, 3):
+        until("it names both peers", lambda n=number: advice(site, n).count("is running, but it") == 2)
+        assert "cluster" in advice(site, number)
+        assert "Start" not in advice(site, number)
