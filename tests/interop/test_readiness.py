@@ -40,7 +40,7 @@ def empty(server, number):
 
 def test_a_server_with_a_new_disk_is_not_ready_until_it_is_admitted(site):
     # The leader keeps leading while the only other voter with data is suspended, but cannot commit the admission.
-    site.settings |= {"replication.election_timeout_ms": 3000, "syncLimit": 40}
+    site.settings |= {"replication.election_timeout_ms": 5000, "replication.leaderless_ms": 30000, "syncLimit": 40}
     for number in (1, 2, 3):
         start(site, number)
     site.wait_for(1, 2, 3)

@@ -179,7 +179,8 @@ impl World {
             }
             SimFault::Replace { server, down_ms } => {
                 let others_do = self.invariants.is_quorum(|other| other != server && self.is_member(other));
-                if !others_do || !self.invariants.others_have_history(server) {
+                // The other voters of an ensemble that began with one have its history, or they would not be a quorum.
+                if !others_do || !self.invariants.others_have_history(server) && self.plan.voters > 1 {
                     self.after(30_000, SimEvent::Fault { index });
                     return None;
                 }
