@@ -47,7 +47,7 @@ ASKED = [
     ("get", "/livez", {}, None, 200),
     ("get", "/readyz", {}, None, 200),
     ("get", "/statusz", {}, None, 200),
-    ("get", "/can-stop", {}, None, 503),
+    ("get", "/can-stop", {}, None, 409),
     ("get", "/metrics", {}, None, 200),
     ("post", "/log", {"level": "info"}, b"", 200),
     ("get", "/commands/{command}", {"command": "monitor"}, None, 200),

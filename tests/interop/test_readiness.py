@@ -67,7 +67,7 @@ def test_a_rolling_restart_that_trusts_the_stop_check_keeps_the_quorum(site):
             until("it can stop", lambda s=server: falconer(s, "status", "--can-stop").returncode == 0)
             site.kill(number)
             until("no other can", lambda s=other, n=number: get(s, "/can-stop")[1].endswith(f"these voters are not ready: {n}.\n"))
-            assert (get(other, "/can-stop")[0], falconer(other, "status", "--can-stop").returncode) == (503, 1)
+            assert (get(other, "/can-stop")[0], falconer(other, "status", "--can-stop").returncode) == (409, 1)
             empty(server, number)
             start(site, number)
         until("all are back", lambda: get(site.servers[1], "/can-stop")[0] == 200)

@@ -262,7 +262,7 @@ def test_replace_a_disk(make_ensemble, method):
     ensemble = make_ensemble(separate_log=True)
     first, _, third = ensemble.servers
     nodes = write(third, "before")
-    assert "leader" in shell(status, third)
+    assert "Server 3 can be stopped" in shell(status, third)
     third.terminate()
     if method == "replace":
         install_empty_disk(third)

@@ -26,10 +26,10 @@ pub async fn status(call: Call) -> Outcome {
     Ok(web::ensemble(&found.servers, &found.listed))
 }
 
-/// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 503.
+/// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
 pub async fn can_stop(call: Call) -> Outcome {
     let (id, found) = survey_ensemble(&call.state).await?;
-    let (status, text) = check_stop(&found.servers, id).map_or_else(|why| (503, why), |why| (200, why));
+    let (status, text) = check_stop(&found.servers, id).map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 
