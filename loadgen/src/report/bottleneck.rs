@@ -89,7 +89,7 @@ impl Report {
 
 #[cfg(test)]
 mod tests {
-    use super::super::utilization::{LogUtilization, ThreadUtilization};
+    use super::super::server_load::{LogUtilization, ThreadUtilization};
     use super::super::{GeneratorStats, LatencySummary, RunEnvironment, ThreadCpu};
     use super::*;
 

@@ -8,8 +8,8 @@ mod files;
 mod header;
 mod html;
 mod merge;
+mod server_load;
 mod text;
-mod utilization;
 
 pub use bottleneck::SATURATED_PERCENT;
 pub use files::{csv, curve_rows, hgrm, md};
@@ -24,9 +24,9 @@ use crate::process::MonitorSample;
 use crate::server_metrics::ServerMetrics;
 use crate::stats::{Latencies, Op, OpLatencies, Tally};
 use serde::{Deserialize, Serialize};
+use server_load::{LogUtilization, ThreadUtilization};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use utilization::{LogUtilization, ThreadUtilization};
 
 /// A worker thread that is running or runnable for more than this fraction of the time is saturated.
 const THREAD_BUSY_MAX: f64 = 0.9;
@@ -298,8 +298,8 @@ impl Report {
             Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
         };
         report.server_threads = measured.after.server_thread_ns_since(&measured.start).into_iter().filter_map(thread).collect();
-        report.server_utilization = utilization::threads(&report.server_figures);
-        report.server_log = utilization::busiest_log(&report.server_figures);
+        report.server_utilization = server_load::threads(&report.server_figures);
+        report.server_log = server_load::busiest_log(&report.server_figures);
         report.header = header;
         report.add_stability();
         report.add_generator(measured);
