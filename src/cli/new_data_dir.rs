@@ -1,6 +1,7 @@
 //! Writes a [`NewDataDir`] to real directories. A command that fails or is interrupted leaves no snapshot behind.
 
 use crate::private_files::Unfinished;
+use falconer_core::log::initial::discard_unsealed_takeover;
 use falconer_core::log::recovery::{self, RecoveryError};
 use falconer_core::log::snapshot;
 use falconer_core::pipeline::new_data_dir::{LocalOptions, NewDataDir, StoreError, UnsealedDataDir};
@@ -37,6 +38,7 @@ pub fn create_with<T>(
     zxid: Zxid,
     store: impl FnOnce() -> Result<(UnsealedDataDir, T), NewDataDirError>,
 ) -> Result<T, NewDataDirError> {
+    discard_unsealed_takeover(disk)?;
     prepare(disk)?;
     let (snapshot, ()) = Unfinished::create(disk.dirs().0.join(snapshot::file_name(zxid)), |_| Ok(())).map_err(NewDataDirError::Signals)?;
     let (stored, result) = store()?;

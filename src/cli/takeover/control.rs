@@ -185,9 +185,9 @@ impl ControlHandler {
                 continue;
             }
             let found = new.survey();
-            // A sealed server can safely join any peer that has started, because only sealed servers vote in the first election.
-            let has_started = || matches!(cutover, CutoverState::Sealed(_)) || is_served(&new.client_addresses(&found));
-            if new.serving_ensemble(&found) == ServingEnsemble::New || new.done(&found).is_some() && has_started() {
+            // A sealed server is needed for the first election. The others can only join a leader.
+            let can_join = || matches!(cutover, CutoverState::Sealed(_)) || is_served(&new.client_addresses(&found));
+            if new.serving_ensemble(&found) == ServingEnsemble::New || new.done(&found).is_some() && can_join() {
                 return self.start_server();
             }
         }

@@ -135,6 +135,11 @@ impl NewEnsembleArgs {
     fn abort(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.load()?;
         let found = new.survey();
+        // A started server cannot be released, and only its directory shows whether it has served.
+        if !new.started_servers(&found).is_empty() {
+            let outcome = if new.done(&found).is_some() { ServingEnsemble::New } else { ServingEnsemble::Unknown };
+            return Err(failed(cannot_roll_back_message(outcome, &new.client_addresses(&found))));
+        }
         let attempts: BTreeSet<i64> = found.iter().filter_map(|found| found.status.as_ref().ok()?.cutover.attempt()).collect();
         let mut outcome = new.serving_ensemble(&found);
         for attempt in attempts {

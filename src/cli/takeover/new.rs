@@ -13,6 +13,7 @@ use falconer_runtime::admin::status::ServerStatus;
 use falconer_runtime::config::{Config, ConfigSources, EnsembleConfig};
 use falconer_runtime::survey::{SurveyOptions, survey};
 use falconer_wire::members::{Member, Members, bracketed};
+use falconer_wire::zxid::Zxid;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -155,19 +156,29 @@ impl NewEnsemble {
         found.iter().filter_map(|found| Some(format!("{}:{}", bracketed(&found.member.host), port(found)?))).collect()
     }
 
-    /// Returns a message for the user if the switch has already completed.
+    /// Returns the status of the new servers that run `falconer serve` or have left the shadow mode.
+    pub fn started_servers(&self, found: &[SurveyedShadow<'_>]) -> Vec<ServerStatus> {
+        if found.iter().all(|found| found.status.is_ok()) { Vec::new() } else { falconer_servers(&self.client_addresses(found)) }
+    }
+
+    /// Returns a message for the user if the switch has already completed. A running server does not prove that, because an operator
+    /// can start one at any time.
     pub fn done(&self, found: &[SurveyedShadow<'_>]) -> Option<String> {
-        let addresses = self.client_addresses(found);
-        // Any role counts, since the new servers may be electing a leader.
-        let is_done = found.iter().any(|found| found.status.is_err()) && any_server(&addresses, |_| true);
+        let started = self.started_servers(found);
+        // The new servers may be electing a leader. Only a seal or a leader gives a server data.
+        let has_data = |server: &Member| started.iter().any(|status| status.id == server.id && status.zxid > Zxid::ZERO);
+        let is_sealed = |server: &Member| matches!(cutover_of(found, server), Some(CutoverState::Sealed(_)));
+        let is_done = started.iter().any(|status| status.serving)
+            || !started.is_empty() && self.is_majority(|server| has_data(server) || is_sealed(server));
         is_done.then(|| {
-            format!("the switch is complete and the new servers are serving clients. Check them with {}", status_command(&addresses))
+            let command = status_command(&self.client_addresses(found));
+            format!("the switch is complete and the new servers are serving clients. Check them with {command}")
         })
     }
 
     /// Determines from the voters' cutover states which ensemble may serve.
     pub fn serving_ensemble(&self, found: &[SurveyedShadow<'_>]) -> ServingEnsemble {
-        self.decide(|server| Some(found.iter().find(|found| found.member == server)?.status.as_ref().ok()?.cutover))
+        self.decide(|server| cutover_of(found, server))
     }
 
     fn decide(&self, state: impl Fn(&Member) -> Option<CutoverState>) -> ServingEnsemble {
@@ -195,6 +206,10 @@ impl NewEnsemble {
     }
 }
 
+fn cutover_of(found: &[SurveyedShadow<'_>], server: &Member) -> Option<CutoverState> {
+    Some(found.iter().find(|found| found.member == server)?.status.as_ref().ok()?.cutover)
+}
+
 fn call<T: DeserializeOwned>(server: &Member, key: &ControlKey, request: ControlRequest, timeout: Duration) -> io::Result<T> {
     let address = (server.host.as_str(), server.peer_port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
     let stream = TcpStream::connect_timeout(&address, CONTROL_TIMEOUT)?;
@@ -207,13 +222,13 @@ fn call<T: DeserializeOwned>(server: &Member, key: &ControlKey, request: Control
 
 /// Returns true if a Falconer server is serving clients at any of these addresses.
 pub fn is_served(addresses: &[String]) -> bool {
-    any_server(addresses, |status| status.serving)
+    falconer_servers(addresses).iter().any(|status| status.serving)
 }
 
-/// Returns true if `holds` is true for any Falconer server. ZooKeeper servers are excluded because they report neither an id nor a clock.
-fn any_server(addresses: &[String], holds: impl Fn(&ServerStatus) -> bool) -> bool {
+/// Returns the status of the Falconer servers at these addresses. ZooKeeper servers report neither an id nor a clock.
+fn falconer_servers(addresses: &[String]) -> Vec<ServerStatus> {
     let found = survey(addresses, &SurveyOptions { patience: CONTROL_TIMEOUT, tls: None });
-    found.servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| (status.id > 0 || status.now_ms > 0) && holds(status))
+    found.servers.into_iter().filter_map(|seen| seen.status).filter(|status| status.id > 0 || status.now_ms > 0).collect()
 }
 
 pub fn status_command(addresses: &[String]) -> String {

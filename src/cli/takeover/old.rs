@@ -1,12 +1,18 @@
 //! The old ZooKeeper ensemble, as described by its zoo.cfg. Host names are resolved only when connecting.
 
+use crate::access::ClientSettings;
+use crate::connection::ClientConnection;
+use falconer_core::tree::path::CONFIG;
 use falconer_runtime::config::{self, java_properties};
-use falconer_wire::members::{Member, Members};
+use falconer_wire::members::{Member, Members, bracketed};
+use falconer_wire::request::Request;
+use falconer_wire::response::Response;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// ZooKeeper's default `tickTime`.
 const TICK_MS: u64 = 3000;
+const REQUEST_TIMEOUT_S: u32 = 3;
 /// The keys whose values are read as numbers.
 const NUMBERS: [&str; 10] = [
     "clientPort",
@@ -40,9 +46,46 @@ impl OldEnsemble {
         Ok(OldEnsemble { members, tick_ms: settings.number_or("tickTime", TICK_MS), settings })
     }
 
-    pub fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.members.servers().iter().filter(|server| !server.observer)
+    /// A server may list itself as `0.0.0.0`. Takes its address from the `/zookeeper/config` of the other servers, if one of them responds.
+    pub fn resolve_wildcards(&mut self) {
+        for server in self.members.clone().servers().iter().filter(|server| !server.has_wildcard_host()) {
+            if undialable(&self.members).next().is_some()
+                && let Some(listed) = read_membership(server)
+            {
+                self.members = with_addresses_from(&self.members, &listed);
+            }
+        }
     }
+
+    /// Returns the voters that can be dialed.
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.servers().iter().filter(|server| !server.observer && undialable(&self.members).all(|other| other != *server))
+    }
+}
+
+/// Returns the servers whose address is unknown. If all have a wildcard, they run on this machine.
+pub fn undialable(members: &Members) -> impl Iterator<Item = &Member> {
+    let is_local = members.servers().iter().all(Member::has_wildcard_host);
+    members.servers().iter().filter(move |server| server.has_wildcard_host() && !is_local)
+}
+
+/// Replaces each wildcard address in `members` with that server's address in `other`.
+pub fn with_addresses_from(members: &Members, other: &Members) -> Members {
+    let resolve = |server: &Member| match other.get(server.id).filter(|_| server.has_wildcard_host()).cloned() {
+        Some(Member { host, peer_port, election_port, others, .. }) => Member { host, peer_port, election_port, others, ..server.clone() },
+        None => server.clone(),
+    };
+    Members::new(members.servers().iter().map(resolve).collect(), members.version).unwrap_or_else(|_| members.clone())
+}
+
+fn read_membership(server: &Member) -> Option<Members> {
+    let settings = ClientSettings { server: format!("{}:{}", bracketed(&server.host), server.client_port?), ..ClientSettings::default() };
+    let mut connection = ClientConnection::open(&settings, REQUEST_TIMEOUT_S).ok()?;
+    let reply = connection.call(&Request::GetData { path: CONFIG.into(), watch: false }, CONFIG);
+    connection.close();
+    let reply = reply.ok()?;
+    let Response::Data(Some(text), _) = reply.response().ok()? else { return None };
+    Members::parse(&String::from_utf8_lossy(text)).ok()
 }
 
 /// A parsed zoo.cfg. It may contain secrets.

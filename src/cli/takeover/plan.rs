@@ -1,13 +1,14 @@
 //! Decides whether a switch may start, and in which order it stops the old servers. `falconer takeover check` prints the result.
 
 use super::new::NewEnsemble;
+use super::old::{undialable, with_addresses_from};
 use super::process::{ProbedState, probe_all};
 use super::settings::Findings;
 use super::status::{ShadowInspection, ShadowStatus, obstacles};
 use super::{ControlRequest, curator, server_name};
 use falconer_core::zookeeper::{CutoverPlan, CutoverStep};
 use falconer_runtime::logging::Escaped;
-use falconer_wire::members::Members;
+use falconer_wire::members::{Member, Members};
 use std::fmt;
 use std::time::Duration;
 
@@ -68,11 +69,13 @@ fn inspect(new: &NewEnsemble) -> Result<Vec<ShadowInspection>, Vec<String>> {
 
 /// Lists the reasons why the old ensemble's membership does not allow a takeover, as `seen` by one shadow server.
 fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
-    let mut problems = Vec::new();
+    let mut problems: Vec<String> = undialable(old).map(unknown_address).collect();
     if !old.is_plain() {
         problems.push("the old servers have weights or groups: use `falconer import`".into());
     }
-    if Members::parse(&seen.listed).is_ok_and(|listed| !listed.is_same_ensemble(old)) {
+    // The leader may list itself with a wildcard.
+    let differs = |listed: Members| !with_addresses_from(&listed, old).is_same_ensemble(&with_addresses_from(old, &listed));
+    if Members::parse(&seen.listed).is_ok_and(differs) {
         problems.push("the old ensemble's membership differs from the zoo.cfg that the new servers were started with".into());
     }
     if old.servers().iter().filter(|server| !server.observer).count() < 2 {
@@ -82,6 +85,11 @@ fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
         format!("the zoo.cfg has no client port for old server {}; it is needed to detect that the server has stopped", server.id)
     }));
     problems
+}
+
+pub fn unknown_address(server: &Member) -> String {
+    let Member { id, host, .. } = server;
+    format!("the old zoo.cfg lists server {id} as {host}: replace that with the server's address in the copy, and restart the shadows")
 }
 
 /// Formats the warnings and the order in which the old servers will be stopped.

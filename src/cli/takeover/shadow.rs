@@ -5,7 +5,8 @@ use super::channel::ControlKey;
 use super::control::ControlHandler;
 use super::link::ZkLeaderLink;
 use super::new::NewEnsemble;
-use super::old::OldEnsemble;
+use super::old::{OldEnsemble, undialable};
+use super::plan::unknown_address;
 use super::relay::Relay;
 use super::store::ShadowStore;
 use super::{TakeoverFailure, failed, load};
@@ -44,7 +45,7 @@ impl ShadowArgs {
         let (loaded, ensemble) = load(&self.sources())?;
         let config = loaded.config;
         let new = NewEnsemble::of(&config, &ensemble)?;
-        let old = OldEnsemble::read(&self.from).map_err(|text| (Exit::Usage, text))?;
+        let mut old = OldEnsemble::read(&self.from).map_err(|text| (Exit::Usage, text))?;
         logging::start(&config).map_err(|text| (Exit::Usage, text))?;
         loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         prepare_process();
@@ -54,6 +55,8 @@ impl ShadowArgs {
         if let Some(done) = new.done(&new.survey()).filter(|_| !is_sealed) {
             return Err(failed(format!("{done}. Run `falconer serve {}` on this machine", self.config.display())));
         }
+        old.resolve_wildcards();
+        undialable(&old.members).for_each(|server| tracing::warn!("{}", unknown_address(server)));
         let link = Arc::new(ZkLeaderLink::new(old, config.server.id, is_sealed));
         let relay = Arc::new(Relay::new(&config, &new.members, link.clone()));
         let (open, mut opened) = mpsc::channel(1);

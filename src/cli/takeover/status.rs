@@ -13,8 +13,8 @@ use std::fmt::Write;
 const BEHIND_MAX: u64 = 1000;
 
 /// What to do about a new server that is not running. Only its data directory shows how far a switch has come.
-pub const RESTART_ADVICE: &str =
-    "Start `falconer takeover shadow` there: it resumes an interrupted switch, or reports that the switch is complete";
+pub const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any `falconer serve`: it resumes an interrupted \
+                                  switch, or reports whether the switch has completed";
 
 /// Status reported by a shadow server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,13 +1,14 @@
 //! A shadow server's data directory. The tree is written and loaded before writes pause, and the log is appended as the switch proceeds.
 //! Only the last batches and the superblock are written during the pause.
 //!
-//! The superblock seals the directory. A marker file names the attempt, so that a restarted shadow knows what it has committed to.
+//! The superblock seals the directory. A marker file names the attempt, so that a restarted shadow knows what it has committed to, and
+//! keeps a server from starting on an unsealed directory.
 
 use super::link::ZkLeaderLink;
 use crate::imported;
 use crate::new_data_dir::{prepare, random};
 use falconer_core::log::disk::{Disk, Errno};
-use falconer_core::log::initial::{InitialLog, discard_unfinished};
+use falconer_core::log::initial::{InitialLog, TAKEOVER_MARKER, discard_unfinished};
 use falconer_core::log::recovery::{self, RecoveredLog, RecoveryError};
 use falconer_core::pipeline::new_data_dir::UnsealedDataDir;
 use falconer_core::pipeline::replay;
@@ -18,9 +19,6 @@ use falconer_runtime::config::Config;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::Batch;
 use std::error::Error;
-
-/// The marker file. It holds the attempt as a little-endian i64.
-const MARKER: &str = "takeover";
 
 pub type StoreResult<T> = Result<T, Box<dyn Error>>;
 
@@ -59,8 +57,9 @@ impl ShadowStore {
         match recovery::inspect(&store.disk) {
             Err(RecoveryError::Unformatted { .. } | RecoveryError::Unfinished { .. }) => store.reset()?,
             Err(error) => Err(error)?,
-            // A server rewrites the superblock before it serves.
-            Ok(found) if attempt.is_some() && found.superblock.sequence == 1 => store.is_sealed = true,
+            // A server has formatted the directory again, and has never received any data.
+            Ok(found) if attempt.is_some() && found.is_empty() => store.reset()?,
+            Ok(found) if attempt.is_some() && !has_joined_a_quorum(&found) => store.is_sealed = true,
             Ok(_) if attempt.is_some() => Err(format!(
                 "the switch is complete and {dir} holds its data: run `falconer serve` on this and every other new server. DO NOT START \
                  THE OLD SERVERS. Only if you have rolled back with `falconer export`, move the data away instead"
@@ -82,16 +81,17 @@ impl ShadowStore {
     /// Removes the files of an attempt, and preallocates the log for the next one.
     pub fn reset(&mut self) -> StoreResult<()> {
         self.clear()?;
-        Ok(prepare(&self.disk)?)
+        // Fails if the directory has files of another program, which must not get the marker.
+        prepare(&self.disk)?;
+        Ok(write_marker(&self.disk, &[])?)
     }
 
     fn clear(&mut self) -> StoreResult<()> {
         if self.attempt.is_some() {
             recovery::unformat(&self.disk)?;
-            self.disk.remove(MARKER)?;
             (self.attempt, self.checkpoint, self.is_sealed) = (None, None, false);
         }
-        Ok(())
+        Ok(self.disk.remove(TAKEOVER_MARKER)?)
     }
 
     /// Writes and loads the tree at the attempt's checkpoint. Returns the chain hash, which covers the whole tree.
@@ -101,7 +101,7 @@ impl ShadowStore {
         if self.attempt.is_some() {
             self.reset()?;
         }
-        write_marker(&self.disk, attempt)?;
+        write_marker(&self.disk, &attempt.to_le_bytes())?;
         self.attempt = Some(attempt);
         let records = ZkTreeRecords { tree: lease.tree(), zxid: lease.zxid() };
         let (contents, stored, state) = imported::store(&self.disk, self.server, &records)?;
@@ -187,10 +187,14 @@ impl Checkpoint {
     }
 }
 
+/// Returns whether a server on this sealed directory has taken part in an election. Merely starting one does not complete the switch.
+fn has_joined_a_quorum(found: &RecoveredLog) -> bool {
+    found.superblock.promised_to != 0 || found.tail.zxid.epoch() >= found.superblock.promised_epoch
+}
+
 fn read_marker(disk: &FileDisk) -> Result<Option<i64>, Errno> {
     let mut bytes = [0; 8];
-    match disk.open(MARKER)? {
-        // A shorter file is from a crash before anything else was written.
+    match disk.open(TAKEOVER_MARKER)? {
         Some(file) if disk.len(&file)? == bytes.len() as u64 => {
             disk.read_at(&file, 0, &mut bytes).map(|()| Some(i64::from_le_bytes(bytes)))
         }
@@ -198,9 +202,9 @@ fn read_marker(disk: &FileDisk) -> Result<Option<i64>, Errno> {
     }
 }
 
-fn write_marker(disk: &FileDisk, attempt: i64) -> Result<(), Errno> {
-    let file = disk.create(MARKER)?;
-    disk.write_at(&file, 0, &attempt.to_le_bytes())?;
+fn write_marker(disk: &FileDisk, contents: &[u8]) -> Result<(), Errno> {
+    let file = disk.create(TAKEOVER_MARKER)?;
+    disk.write_at(&file, 0, contents)?;
     disk.sync(&file)?;
     disk.sync_names()
 }

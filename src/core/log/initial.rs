@@ -19,6 +19,9 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Generation of the first segment, which is above the log floor of a directory with an initial snapshot.
 const FIRST_GENERATION: u64 = 2;
 
+/// Marks the directory of a shadow server. The file is empty until a switch writes data, and then holds the attempt as a little-endian i64.
+pub const TAKEOVER_MARKER: &str = "takeover";
+
 /// The log of a prepared directory that holds a snapshot but no superblock yet.
 pub struct InitialLog {
     format: FormatOptions,
@@ -114,9 +117,27 @@ impl InitialLog {
 
 /// Empties a directory whose format was interrupted, including an [`InitialLog`]. Any other directory is left unchanged.
 pub fn discard_unfinished<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
-    let has_no_superblock = matches!(Superblock::read(disk), Ok(None) | Err(SuperblockError::Lost));
-    let discard = || if has_no_superblock && format::is_unfinished(disk)? { format::unformat(disk) } else { Ok(()) };
+    let discard = || if has_no_superblock(disk) && format::is_unfinished(disk)? { format::unformat(disk) } else { Ok(()) };
     discard().map_err(|errno| io(disk, "", 0, errno))
+}
+
+/// Returns whether the directory belongs to a takeover that has not sealed it. Its files may lack acknowledged writes.
+pub fn is_unsealed_takeover<D: Disk>(disk: &D) -> Result<bool, RecoveryError> {
+    let is_marked = || Ok(disk.open(TAKEOVER_MARKER)?.is_some() && format::is_unfinished(disk)?);
+    Ok(has_no_superblock(disk) && is_marked().map_err(|errno| io(disk, TAKEOVER_MARKER, 0, errno))?)
+}
+
+/// Empties the directory if [`is_unsealed_takeover`].
+pub fn discard_unsealed_takeover<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
+    if is_unsealed_takeover(disk)? {
+        let discarded = format::unformat(disk).and_then(|()| disk.remove(TAKEOVER_MARKER)).and_then(|()| disk.sync_names());
+        discarded.map_err(|errno| io(disk, TAKEOVER_MARKER, 0, errno))?;
+    }
+    Ok(())
+}
+
+fn has_no_superblock<D: Disk>(disk: &D) -> bool {
+    matches!(Superblock::read(disk), Ok(None) | Err(SuperblockError::Lost))
 }
 
 #[cfg(test)]
@@ -146,6 +167,21 @@ mod tests {
             discard_unfinished(&disk).unwrap();
             assert_eq!(inspect(&disk).unwrap(), predicted, "{batches} batches");
             assert_eq!(open(&disk).unwrap().tail, predicted.tail);
+        }
+    }
+
+    #[test]
+    fn an_unsealed_takeover_is_neither_corrupt_nor_empty() {
+        for batches in [None, Some(0), Some(25)] {
+            let disk = SimDisk::new(1);
+            disk.create(TAKEOVER_MARKER).unwrap();
+            match batches {
+                Some(batches) => drop(log_with(&disk, batches)),
+                None => prepare(&disk, FORMAT.segment_bytes).unwrap(),
+            }
+            assert!(matches!(inspect(&disk), Err(RecoveryError::Unfinished { .. })), "{batches:?}");
+            discard_unsealed_takeover(&disk).unwrap();
+            assert_eq!(disk.list().unwrap(), [""; 0]);
         }
     }
 

@@ -10,6 +10,7 @@
 //! Corruption is reported as an error and never skipped. Members of an ensemble fetch the corrupt part from peers; see `repair`.
 
 use super::disk::{Disk, Errno};
+use super::initial::is_unsealed_takeover;
 use super::is_data_file;
 use super::repair::CorruptRange;
 use super::scan::{LogSegment, ScanFault, ScanFaultKind};
@@ -33,7 +34,10 @@ pub use super::format::{FormatOptions, SLOTS_AT_FORMAT, format, format_with_snap
 pub enum RecoveryError {
     #[error("{directory} contains no data")]
     Unformatted { directory: String },
-    #[error("an import or a takeover into {directory} was interrupted: run it again")]
+    #[error(
+        "an import, a restore or a takeover into {directory} was interrupted: run it again. Nothing was changed. For a takeover, start \
+         `falconer takeover shadow`, which finds out whether ZooKeeper or Falconer has the current data"
+    )]
     Unfinished { directory: String },
     #[error("{directory} already contains data")]
     Formatted { directory: String },
@@ -411,6 +415,9 @@ pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), 
 /// Classifies a directory without a superblock. Formatting writes it last, so a directory with no sign of use is merely unformatted.
 fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError> {
     let (directory, path) = (disk.directory(), disk.path(superblock::FILE_NAME));
+    if is_unsealed_takeover(disk)? {
+        return Ok(RecoveryError::Unfinished { directory });
+    }
     let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
     for name in names.iter().filter(|name| slot_of(name).is_some()) {
         if segment_was_used(disk, name).map_err(|e| io(disk, name, 0, e))? {
