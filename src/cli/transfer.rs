@@ -8,6 +8,7 @@ mod trial;
 
 use crate::connection::{ClientConnection, WINDOW};
 use crate::error::CliError;
+use crate::parents::warn_about_open_parents;
 use crate::path;
 use crate::progress::NodeProgress;
 use crate::walk::{SubtreeWalk, WalkedNode, typed_stat};
@@ -213,11 +214,23 @@ pub fn write_subtree(
         }
     }
     check_same_acls(to, &plan.set)?;
-    plan.plan_counters(counter_gaps, counters)?;
     plan.plan_parents(to, root)?;
+    // A new parent must not issue the name of a sequential `root` again. Larger numbers are more likely timestamps.
+    if let Some((parent, number)) = sequence::parent(root).zip(sequence::suffix(root))
+        && !plan.parents.is_empty()
+        && number < sequence::STEPS_MAX
+    {
+        counter_gaps.push(CounterAdvance { path: parent.into(), steps: number + 1, may_expire: false });
+    }
+    plan.plan_counters(counter_gaps, counters)?;
     let mut progress = NodeProgress::new("written", (plan.create.len() + plan.set.len()) as u64);
     let done = plan.execute(to, true, &mut progress).and_then(|rejected| rejected.map_or(Ok(()), |rejected| Err(rejected.error())));
-    done.map_err(|error| progress.stopped(error))
+    done.map_err(|error| progress.stopped(error))?;
+    drop(progress);
+    if plan.create.first().is_some_and(|top| top.acl.is_some()) {
+        warn_about_open_parents(&plan.parents, &to.full_path(root));
+    }
+    Ok(())
 }
 
 /// Fails if `entry` would overwrite a node with another lifetime. Without `is_known`, containers and TTL nodes look persistent.

@@ -10,8 +10,8 @@ use crate::path::{child, join};
 use crate::progress::NodeProgress;
 use crate::status::confirm_on;
 use crate::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
-use crate::transfer::sequence::{CounterAdvance, CounterOptions, parent};
-use crate::transfer::{NodeParts, Subtree, SubtreeEntry, reports_types};
+use crate::transfer::sequence::{CounterAdvance, CounterOptions, counter, parent, suffix};
+use crate::transfer::{NodeParts, Subtree, SubtreeEntry, reports_types, stats};
 use crate::walk::SYSTEM;
 use clap::Args;
 use falconer_core::tree::owner::NodeOwner;
@@ -56,7 +56,7 @@ struct LiveSubtree {
     has_types: bool,
 }
 
-/// Makes the subtree at `root` equal to the one in `past`.
+/// Makes the subtree at `root` equal to the one in `past`, and restores its missing ancestors.
 pub fn run(
     to: &mut ClientConnection,
     out: &mut CommandOutput,
@@ -66,11 +66,20 @@ pub fn run(
 ) -> Result<(), CliError> {
     let top =
         past.find(&to.full_path(root)).ok_or_else(|| CliError::Failed(format!("{root} does not exist in the backup at that point")))?;
+    if must_change_above_chroot(to, past)? {
+        let mut whole_tree = to.without_chroot()?;
+        let done = run(&mut whole_tree, out, past, &to.full_path(root), options);
+        whole_tree.close();
+        return done;
+    }
     let wanted = gather(past, top, root);
     if wanted.is_empty() {
         return Err(CliError::Failed(format!("cannot restore {root}: it is ephemeral in the backup, or reserved for the server")));
     }
-    let (mut plan, counter_gaps) = compare(wanted, LiveSubtree::read(to, root)?)?;
+    let (mut plan, mut counter_gaps) = compare(wanted, LiveSubtree::read(to, root)?)?;
+    let ancestors = AncestorChanges::read(to, past, root)?;
+    plan.create.splice(0..0, ancestors.missing);
+    counter_gaps.extend(ancestors.counter_gaps);
     plan.plan_counters(counter_gaps, &options.counters)?;
     let tally = plan.tally();
     let (summary, record) = (format!("{root}: {tally}"), SubtreeSummary { path: root, tally });
@@ -83,7 +92,6 @@ pub fn run(
     if !options.yes {
         confirm_on(to, &summary, out)?;
     }
-    plan.plan_parents(to, root)?;
     let mut progress = NodeProgress::new("changed", 0);
     let failure = match plan.execute(to, options.in_steps, &mut progress) {
         Ok(None) => None,
@@ -98,19 +106,64 @@ pub fn run(
 fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, SubtreeEntry> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![(root.to_owned(), top)]);
     while let Some((path, node)) = waiting.pop() {
-        let owner = NodeOwner::of(node.owner());
-        if node.path() == SYSTEM || matches!(owner, NodeOwner::Session(_)) {
+        if node.path() == SYSTEM || matches!(NodeOwner::of(node.owner()), NodeOwner::Session(_)) {
             continue;
         }
-        let acl = (node.acl_id() != AclId::OPEN).then(|| {
-            let entries: Vec<_> = past.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)).collect();
-            EncodedAcl::write(&entries)
-        });
         waiting.extend(node.child_nodes().map(|node| (child(&path, node.name()), node)));
-        let (data, next_sequence) = (node.data().map(Into::into), Some(node.creates()));
-        found.insert(path.clone(), SubtreeEntry { data, acl, owner, next_sequence, ..SubtreeEntry::at(path) });
+        found.insert(path.clone(), entry_of(past, node, path));
     }
     found
+}
+
+fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
+    let acl = (node.acl_id() != AclId::OPEN).then(|| {
+        let entries: Vec<_> = past.acl(node.acl_id()).iter().map(|acl| (acl.perms as u32, &*acl.scheme, &*acl.id)).collect();
+        EncodedAcl::write(&entries)
+    });
+    let (data, owner, next_sequence) = (node.data().map(Into::into), NodeOwner::of(node.owner()), Some(node.creates()));
+    SubtreeEntry { data, acl, owner, next_sequence, ..SubtreeEntry::at(path) }
+}
+
+/// Returns whether the parent of the chroot is missing, or would issue the chroot's name again.
+fn must_change_above_chroot(to: &mut ClientConnection, past: &TreeView) -> Result<bool, CliError> {
+    let chroot = to.chroot().to_owned();
+    let Some((path, node)) = parent(&chroot).and_then(|path| Some((path, past.find(path)?))) else { return Ok(false) };
+    Ok(stats(to, &[path.into()], false)?[0].is_none_or(|stat| would_reissue(&chroot, counter(&stat), node.creates())))
+}
+
+/// Returns whether `path` got its name from its parent's counter, and the live counter has yet to reach that name.
+fn would_reissue(path: &str, live_counter: u32, past_counter: u32) -> bool {
+    suffix(path).is_some_and(|number| (live_counter..past_counter).contains(&number))
+}
+
+/// What a restore changes above its subtree. Existing ancestors keep their data and ACL.
+#[derive(Default)]
+struct AncestorChanges {
+    /// Outermost first.
+    missing: Vec<SubtreeEntry>,
+    counter_gaps: Vec<CounterAdvance>,
+}
+
+impl AncestorChanges {
+    fn read(to: &mut ClientConnection, past: &TreeView, root: &str) -> Result<AncestorChanges, CliError> {
+        let (mut changes, mut below) = (AncestorChanges::default(), root);
+        while let Some(path) = parent(below) {
+            let full_path = to.full_path(path);
+            let entry = entry_of(past, past.find(&full_path).expect("the backup has the subtree's root"), path.into());
+            match stats(to, &[full_path], false)?[0].as_ref().map(counter) {
+                Some(live) if would_reissue(below, live, entry.next_sequence.unwrap_or(0)) => {
+                    changes.counter_gaps.extend(CounterAdvance::toward(&entry, live));
+                }
+                Some(_) => {}
+                None => {
+                    changes.counter_gaps.extend(CounterAdvance::toward(&entry, 0));
+                    changes.missing.insert(0, entry);
+                }
+            }
+            below = path;
+        }
+        Ok(changes)
+    }
 }
 
 impl LiveSubtree {

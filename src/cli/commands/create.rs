@@ -3,7 +3,7 @@
 use super::{ClientConnection, CommandOutput, RunCommand};
 use crate::error::CliError;
 use crate::input::DataInput;
-use crate::parents::create_parents;
+use crate::parents::create_parents_of;
 use crate::path;
 use clap::Args;
 use falconer_runtime::logging::Escaped;
@@ -65,10 +65,10 @@ impl RunCommand for CreateArgs {
         let path = if self.sequential { &self.path } else { self.path.trim_end_matches('/') };
         let path = if path.is_empty() { "/" } else { path };
         let data = self.input.bytes()?;
-        if self.parents {
-            create_parents(to, &to.full_path(path))?;
-        }
         let acl = self.acl.as_ref().map_or(OPEN_ACL, acl::EncodedAcl::list);
+        if self.parents {
+            create_parents_of(to, &to.full_path(path), !acl.is_open())?;
+        }
         match create(to, path, data.as_deref(), acl, self.mode(), self.ttl) {
             Err(error) if error.is(Code::NO_NODE) => {
                 let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);

@@ -295,6 +295,11 @@ impl ClientConnection {
         Ok(())
     }
 
+    /// Opens a second session with the same settings, whose paths start at the root of the tree.
+    pub(crate) fn without_chroot(&self) -> Result<ClientConnection, CliError> {
+        self.another(Some(split_chroot(&self.access.server).0))
+    }
+
     /// Opens a second session with the same settings, on `server` if given.
     pub fn another(&self, server: Option<&str>) -> Result<ClientConnection, CliError> {
         let mut access = self.access.clone();

@@ -8,7 +8,7 @@ use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
 use super::records::{self, MIRRORS, MirrorOrigin};
 use super::report::{MirrorReport, MirrorState};
 use crate::error::CliError;
-use crate::parents::create_parents;
+use crate::parents::create_parents_of;
 use crate::path::{self, ROOT, below, join};
 use crate::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::transfer::sequence::{SCRATCH_NAME, advance_some, parent};
@@ -227,7 +227,8 @@ impl<'a> MirrorTask<'a> {
                 self.plan(paths, source, true)?;
             }
         }
-        create_parents(&mut self.target.connection, top)?;
+        let source_top = self.source.read(&[crate::path::ROOT.into()], !self.arguments.no_acl)?.remove(0);
+        create_parents_of(&mut self.target.connection, top, source_top.is_some_and(|(entry, _)| entry.acl.is_some()))?;
         let copied = self.copied();
         records::write(&mut self.target.connection, top, &copied)
     }

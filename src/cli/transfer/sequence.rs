@@ -24,6 +24,7 @@ pub const STEPS_MAX: u32 = 10_000_000;
 /// Limits of one transaction. They keep the delay for other clients' writes at a few milliseconds.
 const TXN_STEPS_MAX: u32 = 2000;
 const TXN_BYTES_MAX: usize = 512 << 10;
+const SUFFIX_DIGITS: usize = 10;
 /// Encoded size of a create and a delete without their paths.
 const STEP_BYTES: usize = 65;
 
@@ -37,6 +38,12 @@ pub fn count_children<'p>(paths: impl Iterator<Item = &'p str>) -> HashMap<&'p s
     let mut counts = HashMap::new();
     paths.filter_map(parent).for_each(|parent| *counts.entry(parent).or_default() += 1);
     counts
+}
+
+/// Returns the number at the end of a name that looks like that of a sequential node.
+pub fn suffix(path: &str) -> Option<u32> {
+    let digits = path.get(path.len().checked_sub(SUFFIX_DIGITS)?..)?;
+    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
 pub fn parent(path: &str) -> Option<&str> {

@@ -35,7 +35,8 @@ pub fn check(plan: &ChangePlan, to: &mut ClientConnection) -> Result<Option<Reje
         let request = Request::SetData { path: to.full_path(&entry.path).into(), data: None, version: entry.version };
         trials.push(Trial { path: &entry.path, requests: vec![request], counter_from: 1 });
     }
-    for (advance, scratch) in plan.advance.iter().zip(&scratches).filter(|(advance, _)| !created.contains(advance.path.as_str())) {
+    let exists = |path: &str| !created.contains(path) && !plan.parents.contains(&to.full_path(path));
+    for (advance, scratch) in plan.advance.iter().zip(&scratches).filter(|(advance, _)| exists(&advance.path)) {
         trials.push(Trial { path: &advance.path, requests: sequence::step(scratch).into(), counter_from: 0 });
     }
     match run(&trials, to)? {
