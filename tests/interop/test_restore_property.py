@@ -1,10 +1,14 @@
 """For a random history with every node type, each route restores a random point exactly, or fails and changes nothing.
 
+The same holds after any one file of the backup is deleted, truncated or corrupted.
+
 RESTORE_SEEDS sets the number of histories, and RESTORE_FIRST_SEED the first seed.
 """
 
 import os
 import random
+import re
+import shutil
 
 import pytest
 import wire
@@ -139,3 +143,58 @@ def test_every_route_restores_a_random_point(make_server, tmp_path, seed):
         falconer("create", "/replaced", "--server", target.hosts)
         restore()
         assert (snapshot(target), snapshot(target, "/replaced")) == (expected, {})
+
+
+def damage(file, how, rng):
+    contents = bytearray(file.read_bytes())
+    if how == "delete":
+        file.unlink()
+    elif contents and how == "truncate":
+        file.write_bytes(contents[: rng.randrange(len(contents))])
+    elif contents:
+        # Half of the flips hit the first header.
+        contents[rng.randrange(min(len(contents), rng.choice([64, len(contents)])))] ^= 1 << rng.randrange(8)
+        file.write_bytes(contents)
+
+
+@pytest.mark.time_limit(180)
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_damaged_backup_restores_the_right_state_or_names_what_is_left(make_server, tmp_path, seed):
+    rng, backup, copy = random.Random(seed), tmp_path / "backup", tmp_path / "copy"
+    source, target = start(with_admin_port(make_server)), start(with_admin_port(make_server))
+    with Follower(backup, "--server", source.hosts, "--every", "1500ms") as follower:
+        follower.wait_until_following()
+        history, points = History(source, rng), []
+        while len(points) < 3 or len(list(backup.glob("*.base"))) < 3:
+            follower.wait_until_current()
+            for _ in range(20):
+                history.step()
+            history.sessions[0].set_data("/", b"")
+            points.append(history.point())
+        history.sessions[0].set_data(ROOT, b"last")
+        latest = describe(history.sessions[0], ROOT)
+        follower.stop()
+    intact = falconer("verify", backup).stdout.decode()
+
+    def restore(*at):
+        return falconer("restore", copy, *at, "--everything", "--yes", "--server", target.hosts, code=None)
+
+    for name in sorted(file.name for file in backup.iterdir() if file.name != "lock"):
+        for how in ("delete", "truncate", "corrupt"):
+            shutil.rmtree(copy, ignore_errors=True)
+            damage(shutil.copytree(backup, copy) / name, how, rng)
+            verified = falconer("verify", copy, code=None)
+            moment, state = rng.choice(points)
+            for at, expected in [((), latest), (("--at", moment), state)]:
+                done = restore(*at)
+                case = (name, how, at, done.stderr, verified.stdout, verified.stderr)
+                if done.returncode == 0:
+                    assert snapshot(target) == expected, case
+                elif done.returncode == 3:
+                    ranges = re.findall(r"zxid (0x\w+) to (0x\w+)", done.stderr.decode().partition("Still restorable")[2])
+                    assert verified.returncode == 3 and ranges, case
+                    assert all(restore("--at", zxid).returncode == 0 for ends in ranges for zxid in ends), case
+                else:
+                    assert at and b"is not available: the backup" in done.stderr, case
+            if verified.returncode == 0 and name.endswith(".changes"):
+                assert verified.stdout.decode().replace(str(copy), str(backup)) == intact, (name, how)

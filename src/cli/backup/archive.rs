@@ -6,7 +6,8 @@
 //! coverage.json    the periods during which the backup was complete
 //! ```
 //! Each batch carries the hash of its predecessor, which exposes missing, corrupt and foreign batches. The state at a point in time is
-//! returned only if the backup proves it: a point before the start, in a gap or after the end is [`CliError::Gone`].
+//! returned only if the backup proves it: a point before the start, in a gap or after the end is [`CliError::Gone`]. A corrupt base is
+//! replaced by an older one and the changes since. Transactions that were saved but are no longer there are [`CliError::Damaged`].
 
 use super::base::BaseSnapshot;
 use super::coverage::Coverage;
@@ -19,15 +20,25 @@ use falconer_wire::zxid::Zxid;
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub const NOTHING_RESTORABLE: &str = "Nothing in this backup can be restored";
+
 /// The files of one backup, oldest first.
 pub struct BackupArchive {
     pub path: PathBuf,
     /// Never empty.
     pub bases: Vec<BaseSnapshot>,
+    pub unreadable: Vec<UnreadableBase>,
     /// Changes files, each with the zxid after which it starts.
     pub changes: Vec<(Zxid, PathBuf)>,
     /// `None` for the log of a running server, which ends at the present.
     coverage: Option<Coverage>,
+}
+
+/// A base with a corrupt header.
+pub struct UnreadableBase {
+    pub zxid: Zxid,
+    pub path: PathBuf,
+    pub error: String,
 }
 
 /// Lists the files that are named by a zxid and `ending`, in zxid order.
@@ -56,15 +67,24 @@ impl BackupArchive {
     pub fn open(path: &Path) -> Result<BackupArchive, CliError> {
         if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
             let (bases, coverage) = (vec![BaseSnapshot::open(path)?], Some(Coverage::default()));
-            return Ok(BackupArchive { path: path.into(), bases, changes: Vec::new(), coverage });
+            return Ok(BackupArchive { path: path.into(), bases, unreadable: Vec::new(), changes: Vec::new(), coverage });
         }
         // A running backup updates the coverage last, so it must be read first.
         let coverage = Some(Coverage::read(path));
         let changes = numbered(path, ".changes").map_err(file_error(path))?;
-        let files = numbered(path, ".base").map_err(file_error(path))?;
-        let mut bases = files.iter().map(|(_, path)| BaseSnapshot::open(path)).collect::<Result<Vec<_>, _>>()?;
+        let (mut bases, mut files, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
+        for (zxid, path) in numbered(path, ".base").map_err(file_error(path))? {
+            match BaseSnapshot::open(&path) {
+                Ok(base) => {
+                    bases.push(base);
+                    files.push(path);
+                }
+                Err(CliError::Damaged(error)) => unreadable.push(UnreadableBase { zxid, path, error }),
+                Err(error) => return Err(error),
+            }
+        }
         if let Some(other) = bases.iter().position(|base| base.cluster != bases[0].cluster) {
-            let (one, other) = (files[0].1.display(), files[other].1.display());
+            let (one, other) = (files[0].display(), files[other].display());
             let remedy =
                 "move the .base and .changes files of one ensemble to another directory; `falconer inspect` shows a file's cluster";
             return Err(CliError::Failed(format!("{one} and {other} are backups of different ensembles; {remedy}")));
@@ -73,14 +93,24 @@ impl BackupArchive {
             bases.insert(0, BaseSnapshot::default());
         }
         if bases.is_empty() {
-            return Err(CliError::Failed(format!("{}: no backup found", path.display())));
+            return Err(match unreadable.pop() {
+                Some(base) => CliError::Damaged(format!("{}. {NOTHING_RESTORABLE}", base.error)),
+                None if changes.is_empty() => CliError::Failed(format!("{}: no backup found", path.display())),
+                None => damaged(path, &format!("no .base file is left. {NOTHING_RESTORABLE}")),
+            });
         }
-        Ok(BackupArchive { path: path.into(), bases, changes, coverage })
+        Ok(BackupArchive { path: path.into(), bases, unreadable, changes, coverage })
     }
 
     /// Wraps the log that was downloaded from a running server, and the snapshot at which it starts.
     pub fn of_server(base: BaseSnapshot, log: PathBuf) -> BackupArchive {
-        BackupArchive { path: PathBuf::new(), changes: vec![(base.position.zxid, log)], bases: vec![base], coverage: None }
+        BackupArchive {
+            path: PathBuf::new(),
+            changes: vec![(base.position.zxid, log)],
+            bases: vec![base],
+            unreadable: Vec::new(),
+            coverage: None,
+        }
     }
 
     pub fn newest(&self) -> &BaseSnapshot {
@@ -106,7 +136,19 @@ impl BackupArchive {
                 self.base_before(moment)?.ok_or_else(|| self.missing(moment, format!("starts at {}", self.start_text(&self.bases[0]))))?
             }
         };
-        self.advance(self.start(base)?, moment)
+        self.advance(self.start_at_or_before(base)?, moment)
+    }
+
+    /// Loads `newest` or, if it is corrupt, the last intact base before it.
+    fn start_at_or_before(&self, newest: &BaseSnapshot) -> Result<BackupReplay, CliError> {
+        let older = self.bases.iter().rfind(|base| base.position.zxid < newest.position.zxid);
+        match (self.start(newest), older) {
+            (Err(CliError::Damaged(why)), Some(older)) => {
+                stderr_line!("{why}; using an older full backup");
+                self.start_at_or_before(older)
+            }
+            (started, _) => started,
+        }
     }
 
     /// Continues `replay` like [`BackupArchive::state_at`]. It skips gaps that end before `moment`.
@@ -114,6 +156,7 @@ impl BackupArchive {
         while !replay.forward(moment.unwrap_or(PointInTime::END), |_, _, _| Ok(()))? && !self.ends_after(&replay, moment) {
             match (self.base_after(&replay), moment) {
                 (Some(next), Some(moment)) if !self.starts_by(next, moment)? => {
+                    self.check_gap(&replay, next)?;
                     return Err(self.missing(moment, self.gap_text(&replay, next)));
                 }
                 (Some(next), _) => replay = self.start(next)?,
@@ -144,14 +187,26 @@ impl BackupArchive {
         if let Some((start, path)) = self.changes.iter().find(|(start, _)| *start > end) {
             return Err(damaged(path, &format!("the transactions between zxid {end} and the start of this file, {start}, are missing")));
         }
-        if let Some(moment) = moment {
-            return Err(self.missing(moment, format!("ends at {}", point_text(end, self.end_ms(replay)))));
+        if let Some(base) = self.unreadable.iter().find(|base| base.zxid > end) {
+            return Err(CliError::Damaged(base.error.clone()));
         }
-        // Not an error, because a copy of a running backup usually looks like this.
         if let Some(latest) = self.coverage.as_ref().and_then(Coverage::latest).filter(|latest| latest.zxid > end) {
-            stderr_line!("{}: the files end at zxid {end}, but the backup had reached zxid {}", self.path.display(), latest.zxid);
+            return Err(self.lost(end, latest.zxid));
         }
-        Ok(())
+        moment.map_or(Ok(()), |moment| Err(self.missing(moment, format!("ends at {}", point_text(end, self.end_ms(replay))))))
+    }
+
+    /// For a replay that has run out of batches: fails if the gap before `next` is due to a missing or truncated file.
+    pub fn check_gap(&self, replay: &BackupReplay, next: &BaseSnapshot) -> Result<(), CliError> {
+        let end = replay.state.applied();
+        let recorded = self.coverage.as_ref().and_then(|coverage| coverage.continued_after(end));
+        let later_file = self.changes.iter().map(|(start, _)| *start).find(|start| *start > end && *start < next.position.zxid);
+        recorded.or(later_file).map_or(Ok(()), |saved| Err(self.lost(end, saved.min(next.position.zxid))))
+    }
+
+    fn lost(&self, end: Zxid, saved: Zxid) -> CliError {
+        let cause = "a file was deleted or truncated, or this is an incomplete copy";
+        damaged(&self.path, &format!("the transactions after zxid {end} up to {saved} were saved but are missing: {cause}"))
     }
 
     /// Returns true if `base` is the state at `moment` or an earlier one.
@@ -183,7 +238,10 @@ impl BackupArchive {
         for (_, path) in self.changes.iter().rev() {
             let mut file = ChangesFile::open(path)?;
             let mut last = None;
-            'file: while let Some(batch) = file.next()? {
+            // An earlier result is safe here, and the replay reports the corruption if it has to pass it.
+            'file: while let Some(batch) =
+                file.next().or_else(|error| if matches!(error, CliError::Damaged(_)) { Ok(None) } else { Err(error) })?
+            {
                 for txn in batch.txns() {
                     match txn.known_time_ms() {
                         Some(time_ms) if time_ms > ms => break 'file,

@@ -1,6 +1,7 @@
 //! A full backup: a snapshot in Falconer's or ZooKeeper's format, from which changes can be replayed.
 
 use super::format::FileFormat;
+use super::moment::now_ms;
 use super::{damaged, file_error};
 use crate::error::CliError;
 use falconer_core::log::snapshot::{self, SnapshotFileError};
@@ -16,6 +17,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 #[derive(Default)]
 pub struct BaseSnapshot {
@@ -85,6 +87,10 @@ impl BaseSnapshot {
         let (state, file) = (self.load(progress)?, self.path.as_ref().map(std::fs::metadata).transpose()?);
         let bytes = file.map_or(0, |file| file.len());
         Ok(VerifiedBase { bytes, nodes: state.node_count(), sessions: state.session_count(), zxid: state.applied() })
+    }
+
+    pub fn age(&self) -> Duration {
+        self.written_ms().map_or(Duration::MAX, |written_ms| Duration::from_millis((now_ms() - written_ms).max(0) as u64))
     }
 
     /// Returns the modification time of the file, in milliseconds since 1970.

@@ -6,11 +6,14 @@
 use super::file_error;
 use crate::error::CliError;
 use crate::private_files;
+use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
 
 const FILE: &str = "coverage.json";
 const NEXT_FILE: &str = "coverage.json.new";
@@ -22,26 +25,50 @@ pub struct Observation {
     pub time_ms: i64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct CoveredRange {
     first: Observation,
     last: Observation,
 }
 
 /// One range for each run of transactions without a gap, oldest first.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Coverage {
     ranges: Vec<CoveredRange>,
 }
 
+#[derive(Serialize, Deserialize)]
+struct CoverageFile {
+    ranges: Vec<CoveredRange>,
+    /// Release 0.2.0 does not write it.
+    checksum: Option<u32>,
+}
+
+fn checksum(ranges: &[CoveredRange]) -> u32 {
+    xxh3_64(&serde_json::to_vec(ranges).expect("plain values always serialize")) as u32
+}
+
 impl Coverage {
-    /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges.
+    /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges, as does a corrupt file.
     pub fn read(dir: &Path) -> Coverage {
-        fs::read(dir.join(FILE)).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+        let Some(json) = fs::read(dir.join(FILE)).ok().filter(|json| !json.is_empty()) else { return Coverage::default() };
+        match serde_json::from_slice::<CoverageFile>(&json) {
+            Ok(file) if file.checksum.is_none_or(|expected| expected == checksum(&file.ranges)) => Coverage { ranges: file.ranges },
+            _ => {
+                stderr_line!("{}: corrupt and ignored; each range now ends at its last transaction", dir.join(FILE).display());
+                Coverage::default()
+            }
+        }
+    }
+
+    /// Returns the time since the file was written.
+    pub fn age(dir: &Path) -> Option<Duration> {
+        Some(fs::metadata(dir.join(FILE)).ok()?.modified().ok()?.elapsed().unwrap_or_default())
     }
 
     pub fn write(&self, dir: &Path) -> Result<(), CliError> {
-        let (next, json) = (dir.join(NEXT_FILE), serde_json::to_vec(self).expect("plain values always serialize"));
+        let file = CoverageFile { ranges: self.ranges.clone(), checksum: Some(checksum(&self.ranges)) };
+        let (next, json) = (dir.join(NEXT_FILE), serde_json::to_vec(&file).expect("plain values always serialize"));
         let written = private_files::options().create(true).truncate(true).open(&next).and_then(|mut file| file.write_all(&json));
         written.and_then(|()| fs::rename(&next, dir.join(FILE))).map_err(file_error(&next))
     }
@@ -63,6 +90,11 @@ impl Coverage {
 
     pub fn latest(&self) -> Option<Observation> {
         self.ranges.last().map(|range| range.last)
+    }
+
+    /// Returns the last zxid that the backup had saved without a gap after `zxid`, if that is a later one.
+    pub fn continued_after(&self, zxid: Zxid) -> Option<Zxid> {
+        self.ranges.iter().find(|range| (range.first.zxid..range.last.zxid).contains(&zxid)).map(|range| range.last.zxid)
     }
 
     /// Returns the start of the range that starts at `zxid`.

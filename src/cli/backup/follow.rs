@@ -1,13 +1,13 @@
 //! `falconer backup --follow`: keeps a directory of snapshots and transactions up to date. See `archive` for its layout.
 
 use super::archive::{BackupArchive, base_name, changes_name};
-use super::base::BaseSnapshot;
 use super::coverage::{Coverage, Observation};
 use super::file_error;
 use super::http_client::{AdminServer, HttpClient};
 use super::metrics::BackupMetrics;
 use super::moment::now_ms;
 use super::replay::ChangesFile;
+use super::retention::Retention;
 use super::source::BackupSource;
 use super::take::{UNFINISHED, download, sync_parent};
 use crate::batch_reader::read_batch;
@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 /// Interval between requests for new transactions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const GROWING_AGE_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 1 << 20;
 const LOCK: &str = "lock";
 
@@ -58,6 +59,9 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
         coverage = Coverage::default();
         coverage.start_range(http.on_any_server(|server| save_base(dir, server, &server.status()?, None, &mut out))?.1);
     }
+    // Comes before any write, because the disk may be full.
+    let mut retention = Retention::new(options.keep);
+    retention.prune(&BackupArchive::open(dir)?, &mut coverage, &mut out)?;
     let archive = BackupArchive::open(dir)?;
     let (source, changes) = (BackupSource::new(http, archive.newest().cluster), ChangesWriter::resume(&archive)?);
     let (shown, zxid) = (dir.display(), changes.end.zxid);
@@ -65,7 +69,8 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
         &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
         format_args!("{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"),
     )?;
-    let (mut backup, mut is_failing) = (ContinuousBackup { dir, source, changes, coverage, metrics, out }, false);
+    let (mut backup, mut is_failing) =
+        (ContinuousBackup { dir, source, changes, coverage, retention, metrics, out, has_warned: false }, false);
     while !stop.load(Ordering::Relaxed) {
         match backup.step(options) {
             Ok(()) if std::mem::take(&mut is_failing) => {
@@ -89,6 +94,12 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
         Err(CliError::NoServer(_) | CliError::Gone(_)) => Ok(()),
         done => done,
     }
+}
+
+/// Returns whether a running backup has recently extended `dir`.
+pub fn is_growing(dir: &Path) -> bool {
+    let is_locked = File::open(dir.join(LOCK)).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
+    is_locked && Coverage::age(dir).is_some_and(|age| age < GROWING_AGE_MAX)
 }
 
 fn lock(dir: &Path) -> Result<File, CliError> {
@@ -120,24 +131,27 @@ struct ContinuousBackup<'a> {
     source: BackupSource<'a>,
     changes: ChangesWriter,
     coverage: Coverage,
+    retention: Retention,
     metrics: Arc<BackupMetrics>,
     out: CommandOutput,
+    /// True once a server that cannot confirm its state has been reported.
+    has_warned: bool,
 }
 
 impl ContinuousBackup<'_> {
     fn step(&mut self, options: &FollowOptions) -> Result<(), CliError> {
+        self.retention.prune(&BackupArchive::open(self.dir)?, &mut self.coverage, &mut self.out)?;
         match self.poll() {
             Err(CliError::Gone(_)) => self.continue_after_gap()?,
             done => done?,
         }
-        if age(BackupArchive::open(self.dir)?.newest()) >= options.every {
+        if BackupArchive::open(self.dir)?.newest().age() >= options.every {
             self.save_base()?;
             // The batches up to the new snapshot go to the old file, so that there is no gap.
             match self.poll() {
                 Err(CliError::Gone(_)) => self.continue_after_gap()?,
                 done => done.and_then(|()| ChangesWriter::create(self.dir, self.changes.end).map(|next| self.changes = next))?,
             }
-            self.prune(options.keep)?;
         }
         self.source.reset_timeout();
         Ok(())
@@ -146,8 +160,16 @@ impl ContinuousBackup<'_> {
     /// Saves the new batches, and records that the backup is complete.
     fn poll(&mut self) -> Result<(), CliError> {
         let (local_ms, time_ms) = self.source.download(self.changes.end, |server, status| {
-            let local_ms = now_ms();
-            self.changes.append_from(server).map(|()| (local_ms, status.now_ms))
+            let (local_ms, is_confirmed) = (now_ms(), confirm_current(server));
+            // A server without a quorum still has committed batches to offer.
+            self.changes.append_from(server)?;
+            if !is_confirmed? && !std::mem::replace(&mut self.has_warned, true) {
+                stderr_line!(
+                    "{} runs a release that cannot confirm its state with a quorum: if it is cut off, the lag is too low",
+                    server.url()
+                );
+            }
+            Ok((local_ms, status.now_ms))
         })?;
         self.coverage.extend_to(Observation { zxid: self.changes.end.zxid, time_ms });
         self.coverage.write(self.dir)?;
@@ -172,25 +194,16 @@ impl ContinuousBackup<'_> {
         let cluster = Some(self.source.cluster());
         self.source.download(self.changes.end, |server, status| save_base(self.dir, server, status, cluster, &mut self.out))
     }
-
-    /// Deletes the files that no restore within `keep` needs.
-    fn prune(&mut self, keep: Duration) -> Result<(), CliError> {
-        let archive = BackupArchive::open(self.dir)?;
-        let Some(needed) = archive.bases.iter().rfind(|base| age(base) >= keep).map(|base| base.position.zxid) else { return Ok(()) };
-        let old_bases = archive.bases.iter().filter(|base| base.position.zxid < needed).filter_map(|base| base.path.as_ref());
-        let first = archive.changes.iter().rposition(|(start, _)| *start <= needed).unwrap_or(0);
-        for path in old_bases.chain(archive.changes[..first].iter().map(|(_, path)| path)) {
-            fs::remove_file(path).map_err(file_error(path))?;
-            let file = path.display();
-            self.out.result(&json!({ "deleted": file.to_string() }), format_args!("{file}: deleted, older than --keep"))?;
-        }
-        self.coverage.forget_before(needed);
-        Ok(())
-    }
 }
 
-fn age(base: &BaseSnapshot) -> Duration {
-    base.written_ms().map_or(Duration::MAX, |written_ms| Duration::from_millis((now_ms() - written_ms).max(0) as u64))
+/// Waits until the server has every transaction that was committed before this call. Returns false if its release cannot do that.
+fn confirm_current(server: &AdminServer<'_>) -> Result<bool, CliError> {
+    match server.get("/backup/changes?sync=true") {
+        Ok(_) => Ok(true),
+        // Other rejections also fail the download that follows.
+        Err(CliError::Failed(_)) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Saves a snapshot, provided that it belongs to `cluster`.
@@ -201,6 +214,7 @@ fn save_base(
     cluster: Option<u128>,
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, Observation), CliError> {
+    confirm_current(server)?;
     let (file, base, verified) = download(server, &dir.join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!("{} sent a snapshot of another ensemble", server.url())));
@@ -238,7 +252,9 @@ impl ChangesWriter {
         {
             return ChangesWriter::open(path.clone(), end);
         }
-        let mut batches = archive.after(archive.newest());
+        let last_start = archive.changes.last().map(|(start, _)| *start);
+        let base = archive.bases.iter().rfind(|base| Some(base.position.zxid) <= last_start).unwrap_or(archive.newest());
+        let mut batches = archive.after(base);
         while batches.next()?.is_some() {}
         ChangesWriter::create(&archive.path, batches.at())
     }

@@ -21,6 +21,7 @@ mod moment;
 mod printer;
 mod replay;
 mod restore;
+mod retention;
 mod source;
 mod steps;
 mod subtree;

@@ -39,6 +39,10 @@ impl BackupReplay {
         mut before: impl FnMut(&TreeState, &ArchivedTxn<'_>, Option<&String>) -> Result<(), CliError>,
     ) -> Result<bool, CliError> {
         loop {
+            // The next batch may be corrupt.
+            if until == PointInTime::Zxid(self.state.applied()) {
+                return Ok(true);
+            }
             let batch = match self.next.take() {
                 Some(batch) => batch,
                 None => match self.changes.next()? {

@@ -2,9 +2,11 @@
 
 use super::admin_port::{AdminPort, CREDENTIAL_FLAGS, choose_credentials};
 use super::archive::BackupArchive;
+use super::follow;
 use super::moment::{PointInTime, utc};
 use super::replay::BackupReplay;
 use super::subtree::{self, LiveRestoreOptions};
+use super::verify::with_restorable_ranges;
 use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
@@ -38,8 +40,8 @@ pub struct Restore {
     /// Configuration file of the server whose data directory to create. Run the command once for each server of an ensemble.
     config: Option<PathBuf>,
     /// Restore to this point: a zxid, a duration ago such as 15m, or a time in UTC. Default: the end of the backup.
-    #[arg(long, value_name = "MOMENT", value_parser = PointInTime::parse)]
-    at: Option<PointInTime>,
+    #[arg(long, value_name = "MOMENT", value_parser = RestorePoint::parse)]
+    at: Option<RestorePoint>,
     /// Data directory to create.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
@@ -62,6 +64,19 @@ pub struct Restore {
     to: ConnectOptions,
 }
 
+/// The value of `--at`.
+#[derive(Clone, Copy, Debug)]
+struct RestorePoint {
+    point: PointInTime,
+    is_relative: bool,
+}
+
+impl RestorePoint {
+    fn parse(text: &str) -> Result<RestorePoint, String> {
+        Ok(RestorePoint { point: PointInTime::parse(text)?, is_relative: humantime::parse_duration(text).is_ok() })
+    }
+}
+
 impl Restore {
     pub fn run(&self) -> Result<(), CliError> {
         if self.config.is_none() && self.data_dir.is_none() && self.path.is_none() && !self.everything {
@@ -79,7 +94,8 @@ impl Restore {
             self.typed.reject(&["server", "http", "large_counters"], reason)?;
             self.typed.warn(&[CREDENTIAL_FLAGS, &["in_steps"]].concat(), "when restoring into a data directory");
         }
-        let past = BackupArchive::open(&self.backup)?.state_at(self.at)?;
+        let archive = BackupArchive::open(&self.backup)?;
+        let past = archive.state_at(self.at.map(|at| at.point)).map_err(|error| with_restorable_ranges(&archive, error))?;
         let mut out = CommandOutput::new(self.format.json, false);
         if let Some(path) = &self.path {
             self.admin.check_agrees(self.to.server(), &self.to.access()?, self.timeout())?;
@@ -99,6 +115,9 @@ impl Restore {
         let settings = ServeFlags { data_dir: self.data_dir.clone(), id: self.id, ..ServeFlags::default() };
         let serve = Serve { config: self.config.clone(), settings };
         let config = config::load(&serve.sources()).map_err(|error| CliError::Usage(error.to_string()))?.config;
+        if config.ensemble.as_ref().map_or(self.id.is_some() && self.config.is_none(), |ensemble| ensemble.servers.len() > 1) {
+            self.check_repeatable(&past)?;
+        }
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(|error| CliError::Failed(error.to_string()))?;
         let (zxid, mut state) = (past.state.applied(), past.state);
         let new_dir = new_identity(&mut state, u64::from(config.server.id));
@@ -113,6 +132,17 @@ impl Restore {
             &json!({ "data_dir": dir.to_string(), "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string(), "server": id }),
             format_args!("{dir}: {nodes} nodes and {sessions} sessions as of zxid {zxid}{when}, for server {id}"),
         )
+    }
+
+    /// Fails if the same command would select another state on the next server of the ensemble.
+    fn check_repeatable(&self, past: &BackupReplay) -> Result<(), CliError> {
+        let why = match self.at {
+            Some(at) if at.is_relative => "a duration selects another point on each server",
+            None if follow::is_growing(&self.backup) => "the backup is still growing, so its end differs for each server",
+            _ => return Ok(()),
+        };
+        let zxid = past.state.applied();
+        Err(CliError::Usage(format!("{why}, and they would not form an ensemble. Nothing was changed; use --at {zxid} on every server")))
     }
 
     fn replace_everything(&self, mut past: BackupReplay, out: &mut CommandOutput) -> Result<(), CliError> {

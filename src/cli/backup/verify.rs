@@ -1,8 +1,7 @@
 //! `falconer verify`: checks a backup by doing what a restore does. It verifies all checksums, loads every snapshot and replays every
 //! change.
 
-use super::archive::BackupArchive;
-use super::base::BaseSnapshot;
+use super::archive::{BackupArchive, NOTHING_RESTORABLE};
 use super::format::FileFormat;
 use super::moment::{PointInTime, utc};
 use crate::error::CliError;
@@ -10,6 +9,7 @@ use crate::output::{CommandOutput, OutputFormat};
 use crate::progress::ByteProgress;
 use crate::subtree_archive::read_archive;
 use clap::Args;
+use falconer_wire::zxid::Zxid;
 use serde_json::json;
 use std::fs::File;
 use std::io::BufReader;
@@ -38,21 +38,25 @@ impl Verify {
             }
         }
         let archive = BackupArchive::open(&self.backup)?;
+        let mut faults: Vec<String> = archive.unreadable.iter().map(|base| base.error.clone()).collect();
         for base in &archive.bases {
-            if let Some(path) = &base.path {
-                let mut progress = ByteProgress::new("read", true);
-                let found = base.verify(|bytes| progress.add(bytes))?;
-                drop(progress);
+            let Some(path) = &base.path else { continue };
+            let mut progress = ByteProgress::new("read", true);
+            let found = base.verify(|bytes| progress.add(bytes));
+            drop(progress);
+            if let Some(found) = note_fault(found, &mut faults)? {
                 let (nodes, sessions, zxid) = (found.nodes, found.sessions, found.zxid);
                 let line = format_args!("ok  {}: {nodes} nodes and {sessions} sessions as of zxid {zxid}", path.display());
                 out.result(&found.record(path), line)?;
             }
         }
-        let mut from = archive.bases.first().filter(|_| self.backup.is_dir());
-        while let Some(base) = from {
-            from = check_changes(&archive, base, &mut out)?;
+        let ranges = if self.backup.is_dir() { replay_all(&archive, &mut faults)? } else { Vec::new() };
+        ranges.iter().try_for_each(|range| range.print(&mut out))?;
+        match faults.join("\n") {
+            faults if faults.is_empty() => Ok(()),
+            faults if self.backup.is_dir() => Err(CliError::Damaged(format!("{faults}\n{}", describe(&ranges)))),
+            faults => Err(CliError::Damaged(faults)),
         }
-        Ok(())
     }
 
     /// Verifies a file written by `dump --archive`.
@@ -71,27 +75,82 @@ impl Verify {
     }
 }
 
-/// Replays the changes after `base` and reports their range. Returns the base after the gap, if they end at one.
-fn check_changes<'a>(
-    archive: &'a BackupArchive,
-    base: &BaseSnapshot,
-    out: &mut CommandOutput,
-) -> Result<Option<&'a BaseSnapshot>, CliError> {
-    let (mut replay, mut first_txn_ms) = (archive.start(base)?, None);
-    replay.forward(PointInTime::END, |_, txn, _| {
-        first_txn_ms = first_txn_ms.or(txn.known_time_ms());
-        Ok(())
-    })?;
-    let (from, to) = (base.position.zxid, replay.state.applied());
-    if let Some((first_ms, last_ms)) = first_txn_ms.into_iter().chain(archive.start_ms(base)).min().zip(archive.end_ms(&replay)) {
-        let (first, last) = (utc(first_ms), utc(last_ms));
-        out.result(
-            &json!({ "from": first, "to": last, "from_zxid": from.to_string(), "to_zxid": to.to_string() }),
-            format_args!("ok  restorable from {first} to {last} UTC, zxid {from} to {to}"),
-        )?;
+/// Adds to a report of corruption what can still be restored.
+pub fn with_restorable_ranges(archive: &BackupArchive, error: CliError) -> CliError {
+    match error {
+        CliError::Damaged(why) if archive.path.is_dir() => match replay_all(archive, &mut Vec::new()) {
+            Ok(ranges) => CliError::Damaged(format!("{why}\n{}", describe(&ranges))),
+            Err(_) => CliError::Damaged(why),
+        },
+        error => error,
     }
-    let Some(next) = archive.base_after(&replay) else { return archive.check_end(&replay, None).map(|()| None) };
-    let record = json!({ "gap_after_zxid": to.to_string(), "gap_until_zxid": next.position.zxid.to_string() });
-    out.result(&record, format_args!("gap the backup {}", archive.gap_text(&replay, next)))?;
-    Ok(Some(next))
+}
+
+/// Consecutive states that can all be restored.
+struct RestorableRange {
+    from: Zxid,
+    to: Zxid,
+    /// The first and last time in UTC, if known.
+    times: Option<(String, String)>,
+    /// The start of the next range and a description, if the backup was not running in between.
+    gap: Option<(Zxid, String)>,
+}
+
+impl RestorableRange {
+    fn print(&self, out: &mut CommandOutput) -> Result<(), CliError> {
+        let (from, to) = (self.from.to_string(), self.to.to_string());
+        if let Some((first, last)) = &self.times {
+            out.result(
+                &json!({ "from": first, "to": last, "from_zxid": from, "to_zxid": to }),
+                format_args!("ok  restorable from {first} to {last} UTC, zxid {from} to {to}"),
+            )?;
+        }
+        let Some((next, gap)) = &self.gap else { return Ok(()) };
+        out.result(&json!({ "gap_after_zxid": to, "gap_until_zxid": next.to_string() }), format_args!("gap the backup {gap}"))
+    }
+}
+
+fn describe(ranges: &[RestorableRange]) -> String {
+    let one = |RestorableRange { from, to, times, .. }: &RestorableRange| {
+        format!("zxid {from} to {to}{}", times.as_ref().map_or(String::new(), |(first, last)| format!(" ({first} to {last} UTC)")))
+    };
+    match ranges {
+        [] => NOTHING_RESTORABLE.into(),
+        _ => format!("Still restorable with --at: {}", ranges.iter().map(one).collect::<Vec<_>>().join(", ")),
+    }
+}
+
+/// Moves a report of corruption to `faults`. Other errors end the command.
+fn note_fault<T>(result: Result<T, CliError>, faults: &mut Vec<String>) -> Result<Option<T>, CliError> {
+    match result {
+        Err(CliError::Damaged(why)) => {
+            faults.extend((!faults.contains(&why)).then_some(why));
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}
+
+/// Replays all changes. After a gap or a fault, continues from the next intact base.
+fn replay_all(archive: &BackupArchive, faults: &mut Vec<String>) -> Result<Vec<RestorableRange>, CliError> {
+    let mut ranges = Vec::<RestorableRange>::new();
+    for base in &archive.bases {
+        if ranges.last().is_some_and(|range| base.position.zxid <= range.to) {
+            continue;
+        }
+        let Some(mut replay) = note_fault(archive.start(base), faults)? else { continue };
+        let mut first_txn_ms = None;
+        let replayed = replay.forward(PointInTime::END, |_, txn, _| {
+            first_txn_ms = first_txn_ms.or(txn.known_time_ms());
+            Ok(())
+        });
+        let gap = replayed.and_then(|_| match archive.base_after(&replay) {
+            Some(next) => archive.check_gap(&replay, next).map(|()| Some((next.position.zxid, archive.gap_text(&replay, next)))),
+            None => archive.check_end(&replay, None).map(|()| None),
+        });
+        let times = first_txn_ms.into_iter().chain(archive.start_ms(base)).min().zip(archive.end_ms(&replay));
+        let (times, gap) = (times.map(|(first_ms, last_ms)| (utc(first_ms), utc(last_ms))), note_fault(gap, faults)?.flatten());
+        ranges.push(RestorableRange { from: base.position.zxid, to: replay.state.applied(), times, gap });
+    }
+    Ok(ranges)
 }

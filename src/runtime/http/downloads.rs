@@ -6,12 +6,14 @@
 
 use super::Outcome;
 use super::guard::Call;
+use super::link::InternalClient;
 use crate::admin::node_history::NodeHistory;
 use crate::admin::web::{self, AdminDownload, HttpResponse};
 use crate::control::{PipelineMessage, ServerShared};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use axum::response::Response;
+use falconer_client::SessionTicket;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::feed::{self, LogReadError};
 use falconer_core::log::snapshot;
@@ -20,6 +22,7 @@ use falconer_core::tree::path;
 use falconer_core::zookeeper::write_snapshot;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::FEED_BYTES;
+use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;
 use hyper::body::{Body, Bytes, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -30,7 +33,7 @@ use std::task::{Context, Poll};
 use std::thread;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 /// Maximum number of concurrent downloads.
@@ -39,6 +42,9 @@ const DOWNLOADS_MAX: usize = 4;
 const CHUNKS_MAX: usize = 2;
 const CHUNK_BYTES: usize = 256 << 10;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for a quorum to confirm a sync.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+const SYNC_SESSION_MS: u32 = 10_000;
 /// How long a client may stall before its download is abandoned.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -73,6 +79,8 @@ pub struct Downloads {
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     permits: Arc<Semaphore>,
+    /// Reused, because opening and closing a session would add two transactions to every poll. It expires when the polls end.
+    sync_session: Mutex<Option<InternalClient>>,
 }
 
 /// The producing end of a streamed response.
@@ -104,7 +112,26 @@ impl Write for ChunkSender {
 
 impl Downloads {
     pub fn new(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> Downloads {
-        Downloads { server, disk, permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)) }
+        Downloads { server, disk, permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)), sync_session: Mutex::new(None) }
+    }
+
+    /// Waits until this server has applied every transaction that was committed before the call.
+    async fn sync(&self, call: &Call) -> Outcome<()> {
+        let request = Request::Sync { path: path::ROOT.into() };
+        let sync = async {
+            let mut shared = self.sync_session.lock().await;
+            // The session is taken out, so that a timeout discards it with its pending request.
+            if let Some(mut session) = shared.take()
+                && session.call(&request).await.is_ok_and(|response| response.record.is_ok())
+            {
+                return Some(shared.replace(session));
+            }
+            let mut session = InternalClient::open(call, SessionTicket::default(), SYNC_SESSION_MS).ok()?;
+            session.call(&request).await.ok()?.record.ok()?;
+            Some(shared.replace(session))
+        };
+        let confirmed = timeout(SYNC_TIMEOUT, sync).await.ok().flatten();
+        confirmed.map(drop).ok_or_else(|| HttpResponse::text(503, "no quorum has confirmed that this server is up to date\n"))
     }
 
     /// Returns the tree and the log as of now, and the permit to read them.
@@ -166,6 +193,15 @@ pub async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
 }
 
 pub async fn changes(call: Call) -> Outcome<Response> {
+    if call.parameter("sync") == "true" {
+        // Only the members of an ensemble have a membership. A standalone server is always up to date.
+        if call.state.view().await?.members().is_some() {
+            call.state.downloads.sync(&call).await?;
+        }
+        if call.parameter("after").is_empty() {
+            return Ok(Response::default());
+        }
+    }
     let after = web::log_position(call.query()).ok_or_else(web::not_found)?;
     download(call, AdminDownload::Changes { after }).await
 }
