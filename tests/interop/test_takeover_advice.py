@@ -91,9 +91,11 @@ def test_serve_does_not_complete_an_unsealed_takeover(step):
 
 def crash_after_seals(takeover, count):
     """Runs a switch, and kills it and all shadows once `count` of them have committed to serving."""
+    # The requests Seal and Open both name the chain.
     passes = threading.Semaphore(count)
-    with intercepted_control(takeover, b'"Seal"', lambda: not passes.acquire(blocking=False) and (time.sleep(60) or True)) as config:
-        with subprocess.Popen([servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command(), "--accept-doubts"]) as command:
+    with intercepted_control(takeover, b'"chain"', lambda: not passes.acquire(blocking=False) and (time.sleep(60) or True)) as config:
+        arguments = [servers.BINARY, "takeover", "switch", config, "--stop", takeover.kill_command(), "--accept-doubts"]
+        with subprocess.Popen(arguments) as command:
             wire.eventually(lambda: sum("superblock" in listing(server) for server in takeover.new.servers) == count, 60, 0.05)
             time.sleep(0.5)
             command.kill()
