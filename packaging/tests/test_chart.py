@@ -14,6 +14,17 @@ from release import CHART, DOMAIN, Release, render
 
 EVERYTHING = {
     "replicas": 5,
+    "enabled": True,
+    "commonLabels": {"team": "a"},
+    "serviceAccountName": "mine",
+    "imagePullSecrets": [{"name": "other"}],
+    "affinity": {"podAffinity": {}},
+    "podSecurityContext": {"runAsUser": 2000},
+    "containerSecurityContext": {"readOnlyRootFilesystem": False},
+    "extraEnv": [{"name": "A", "value": "b"}],
+    "extraEnvFrom": [{"configMapRef": {"name": "a"}}],
+    "initContainers": [{"name": "first", "image": "a"}],
+    "sidecars": [{"name": "beside", "image": "a"}],
     "image": {"pullSecrets": ["registry"]},
     "settings": {"log.format": "json", "limits.sessions_max": 5_000_000, "threads.shards": 2},
     "existingSecret": "mine",

@@ -78,3 +78,22 @@ podLabels: {}
 # For further files that `settings` names, such as a JAAS file or a keytab.
 extraVolumes: []
 extraVolumeMounts: []
+
+# `fullnameOverride` names all objects, and `nameOverride` replaces the suffix after the release name. Never change them in an upgrade.
+nameOverride: ""
+fullnameOverride: ""
+# Added to every object.
+commonLabels: {}
+serviceAccountName: ""
+# In the form of a pod spec. Added to `image.pullSecrets` and `global.imagePullSecrets`.
+imagePullSecrets: []
+# Its keys replace those that `antiAffinity` generates.
+affinity: {}
+# Their keys replace the chart's.
+podSecurityContext: {}
+containerSecurityContext: {}
+# For the server's pod, in the form of a pod spec.
+extraEnv: []
+extraEnvFrom: []
+initContainers: []
+sidecars: []

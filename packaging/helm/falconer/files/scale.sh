@@ -29,6 +29,14 @@ in_plaintext() (
     [[ ${ALLOW_PLAINTEXT:-} = true ]] && unset FALCONER_TLS_CA FALCONER_TLS_CERT FALCONER_TLS_KEY && "$@"
 )
 
+# Argo CD also runs this hook before the first sync. The headless service names every pod, ready or not, so a release without any name has
+# no server to remove. A name server that fails must not look like that, so the cluster's own name has to resolve.
+has_no_pods() { getent hosts "$CLUSTER_API" >/dev/null && ! getent hosts "$SERVERS_DOMAIN" >/dev/null; }
+if [[ $mode = shrink ]] && has_no_pods && sleep 2 && has_no_pods; then
+    echo "no server exists yet"
+    exit 0
+fi
+
 until change_membership || in_plaintext change_membership; do
     sleep 2
 done

@@ -1,7 +1,8 @@
 {{/* Short enough for the suffixes that the chart and the StatefulSet controller append. */}}
 {{- define "falconer.name" -}}
-{{- $name := contains "falconer" .Release.Name | ternary .Release.Name (printf "%s-falconer" .Release.Name) -}}
-{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- $suffix := .Values.nameOverride | default "falconer" -}}
+{{- $name := contains $suffix .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $suffix) -}}
+{{- .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
 {{- end }}
 
 {{- define "falconer.secretName" -}}
@@ -41,6 +42,9 @@ app.kubernetes.io/component: server
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{/* The configuration without the server list, as TOML. */}}
@@ -86,17 +90,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- define "falconer.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 1000
-  runAsGroup: 1000
-  fsGroup: 1000
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {{ toJson .Values.seccompProfile }}
-{{- with .Values.image.pullSecrets }}
+{{- $security := dict "runAsNonRoot" true "runAsUser" 1000 "runAsGroup" 1000 "fsGroup" 1000 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" .Values.seccompProfile }}
+securityContext: {{ include "falconer.override" (list $security .Values.podSecurityContext) }}
+{{- with concat .Values.image.pullSecrets .Values.imagePullSecrets (get (.Values.global | default dict) "imagePullSecrets" | default list) }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ quote . }}
+  - {{ kindIs "string" . | ternary (dict "name" .) . | toJson }}
   {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
@@ -113,11 +112,8 @@ priorityClassName: {{ quote . }}
 {{- define "falconer.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities:
-    drop: [ALL]
+{{- $security := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+securityContext: {{ include "falconer.override" (list $security .Values.containerSecurityContext) }}
 {{- end }}
 
 {{/* Lets `falconer` client commands connect to a TLS port. */}}
@@ -155,4 +151,13 @@ securityContext:
     secretName: {{ quote . }}
     defaultMode: 288
 {{- end }}
+{{- end }}
+
+{{/* Takes a list of two maps, and prints the first as JSON with the keys of the second replaced. */}}
+{{- define "falconer.override" -}}
+{{- $result := first . -}}
+{{- range $key, $value := last . -}}
+{{- $_ := set $result $key $value -}}
+{{- end -}}
+{{- toJson $result -}}
 {{- end }}

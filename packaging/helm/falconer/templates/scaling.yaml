@@ -39,6 +39,10 @@ spec:
           env:
             - name: FALCONER_SERVER
               value: {{ include "falconer.connectString" . }}
+            - name: SERVERS_DOMAIN
+              value: {{ include "falconer.domain" . }}
+            - name: CLUSTER_API
+              value: kubernetes.default.svc.{{ .Values.clusterDomain }}
             {{- if .Values.tls.secretName }}
             {{- include "falconer.tlsEnv" . | nindent 12 }}
             - name: ALLOW_PLAINTEXT

@@ -20,7 +20,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
       annotations:
         # Excludes the server list, so that scaling restarts no pod.
         checksum/settings: {{ include "falconer.settings" . | sha256sum | quote }}
@@ -31,16 +31,20 @@ spec:
       {{- include "falconer.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 10
       {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "falconer.serverLabels" . | fromYaml)) }}
+      {{- $affinity := dict }}
       {{- if eq .Values.antiAffinity "required" }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            {{- list $term | toYaml | nindent 12 }}
+      {{- $_ := set $affinity "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
       {{- else if eq .Values.antiAffinity "preferred" }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            {{- list (dict "weight" 100 "podAffinityTerm" $term) | toYaml | nindent 12 }}
+      {{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term))) }}
+      {{- end }}
+      {{- if or $affinity .Values.affinity }}
+      affinity: {{ include "falconer.override" (list $affinity .Values.affinity) }}
+      {{- end }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
       {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints: {{ toJson . }}
@@ -80,6 +84,12 @@ spec:
             {{- if .Values.tls.secretName }}
             {{- include "falconer.tlsEnv" . | nindent 12 }}
             {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - name: client
               containerPort: 2181
@@ -115,6 +125,9 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+        {{- with .Values.sidecars }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
         - name: settings
           configMap:
