@@ -11,6 +11,7 @@
 use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
 use super::crypto::PROVIDER;
+use super::link::matches_host;
 use super::revocation::parse_list;
 use super::store::KeyStore;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
@@ -154,6 +155,10 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         match self.store.verify_pinned(end_entity, now) {
             Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
+            // webpki ignores the key usage.
+            None if Certificate::read(end_entity).is_some_and(|fields| !fields.may_sign_handshakes()) => {
+                Err(CertificateError::InvalidPurpose.into())
+            }
             None => self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(end_entity, intermediates, now),
         }
     }
@@ -194,12 +199,20 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(verdict) = self.store.verify_pinned(end_entity, now) else {
-            let chains = self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-            return chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        // As in ZooKeeper, a certificate without alternative names is matched by its common name. webpki checks the name last.
+        let verdict = match self.store.verify_pinned(end_entity, now) {
+            Some(verdict) => verdict.and_then(|()| verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)),
+            None => {
+                let chains = self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+                chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).map(drop)
+            }
         };
-        verdict?;
-        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name).map(|()| ServerCertVerified::assertion())
+        match verdict {
+            Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }))
+                if matches_host(end_entity, &server_name.to_str()) => {}
+            verdict => verdict?,
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     verify_handshake_signatures!();
