@@ -4,6 +4,8 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR source=../lib/common.sh
 . "$(dirname "$(realpath "$0")")/../lib/common.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/other-images.sh
+. "$(dirname "$(realpath "$0")")/../lib/other-images.sh"
 
 directories=("$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR")
 mkdir -p "${directories[@]}"
@@ -16,9 +18,7 @@ fi
 
 print_configuration() {
     local lists
-    # One entry per word. Unlike an unquoted expansion, `read` leaves a `*` alone.
-    read -rd '' -a lists <<<"${ZOO_SERVERS:-server.1=localhost:2888:3888;2181}" || true
-    printf '%s\n' "${lists[@]}"
+    echo "$servers"
     printf '%s=%s\n' \
         admin.enableServer "$ZOO_ADMINSERVER_ENABLED" \
         autopurge.purgeInterval "$ZOO_AUTOPURGE_PURGEINTERVAL" \
@@ -30,7 +30,7 @@ print_configuration() {
         standaloneEnabled "$ZOO_STANDALONE_ENABLED" \
         syncLimit "$ZOO_SYNC_LIMIT" \
         tickTime "$ZOO_TICK_TIME"
-    [[ -z ${ZOO_4LW_COMMANDS_WHITELIST:-} ]] || printf '4lw.commands.whitelist=%s\n' "$ZOO_4LW_COMMANDS_WHITELIST"
+    echo "$other_settings"
     # Last, because the last line with a key counts.
     read -rd '' -a lists <<<"${ZOO_CFG_EXTRA:-}" || true
     printf '%s\n' "${lists[@]}"
@@ -45,7 +45,29 @@ create() {
     mv "$1.new" "$1"
 }
 
+# Prints the root and the mount point of the file system that holds a directory.
+mount_of() { findmnt --noheadings --first-only --direction backward --output FSROOT,TARGET --target "$1" 2>/dev/null || true; }
+
+# Returns success if the directory is lost with the container: it is on the root file system, or on an anonymous volume.
+is_transient() { [[ $(mount_of "$1") =~ (\ /|/[0-9a-f]{64}/_data\ .*)$ ]]; }
+
+# Client commands may run with any environment.
+if [[ ${1:-} = zkCli.sh ]]; then
+    exec "$@"
+fi
+servers=$(print_servers)
+other_settings=$(print_other_settings)
+if [[ -f $ZOO_CONF_DIR/zoo.cfg ]]; then
+    [[ -z ${ZOOKEEPER_SERVERS:-} ]] || check_existing "$ZOO_CONF_DIR/zoo.cfg" "$(grep '^server' <<<"$servers")"
+    check_existing "$ZOO_CONF_DIR/zoo.cfg" "$(unset "${!ZOO_@}" && print_other_settings 2>/dev/null)"
+fi
+if is_transient "$ZOO_DATA_LOG_DIR" && ! is_transient "$ZOO_DATA_DIR" && grep -qxF "dataLogDir=$ZOO_DATA_LOG_DIR" <(
+    cat "$ZOO_CONF_DIR/zoo.cfg" 2>/dev/null || print_configuration
+); then
+    echo "${0##*/}: warning: $ZOO_DATA_DIR is a volume but $ZOO_DATA_LOG_DIR is not. A new container would lack the log and refuse to" \
+        "start. Mount a volume there, or set ZOO_DATA_LOG_DIR=$ZOO_DATA_DIR before the first start" >&2
+fi
 create "$ZOO_CONF_DIR/zoo.cfg" "$(print_configuration)"
-create "$ZOO_DATA_DIR/myid" "${ZOO_MY_ID:-1}"
+create "$ZOO_DATA_DIR/myid" "${ZOO_MY_ID:-${ZOOKEEPER_SERVER_ID:-${ZOO_SERVER_ID:-1}}}"
 export_peer_secret
 exec "$@"

@@ -43,7 +43,7 @@ pub enum RecoveryError {
     Formatted { directory: String },
     #[error("{path}: {bad}, but a log or snapshots exist")]
     Superblock { path: String, bad: SuperblockError },
-    #[error("{path}: I/O error at byte {offset}: {errno}")]
+    #[error("{path}: I/O error at byte {offset}: {errno}{}", space_needed(*errno))]
     Io { path: String, offset: u64, errno: Errno },
     #[error("{path} belongs to {what}")]
     Foreign { path: String, what: &'static str },
@@ -55,6 +55,11 @@ pub enum RecoveryError {
     Corrupt(LogCorruption),
     #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
     Snapshot { path: String, bad: SnapshotFileError },
+}
+
+fn space_needed(errno: Errno) -> String {
+    let mib = (SLOTS_AT_FORMAT as usize * falconer_wire::limits::SEGMENT_BYTES) >> 20;
+    if errno.is_full() { format!(". An empty log takes {mib} MiB, and more as it grows") } else { String::new() }
 }
 
 impl RecoveryError {

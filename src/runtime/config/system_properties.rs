@@ -58,6 +58,10 @@ pub(super) fn from_environment(script_dir: Option<&Path>, builder: &mut ConfigBu
                 None if word.starts_with(UNKNOWN) => {
                     builder.warn(format!("{place}: ignoring the part of {name} that is a command's output: the script is not run"));
                 }
+                None if unquote(word).starts_with("-javaagent:") => builder.warn(format!(
+                    "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics on the admin port, or set metrics.port \
+                     (metricsProvider.httpPort) to the agent's port"
+                )),
                 None => {}
             }
         }

@@ -1,0 +1,86 @@
+"""The image's entry point with the variables of other ZooKeeper images, and certificates as openssl and keytool make them by default."""
+
+import os
+import socket
+import ssl
+import subprocess
+
+import pytest
+import servers
+from copies import falconer
+
+pytestmark = pytest.mark.falconer_only("these are Falconer's own scripts and commands")
+DEFAULTS = {
+    **{"ZOO_ADMINSERVER_ENABLED": "true", "ZOO_AUTOPURGE_PURGEINTERVAL": "0", "ZOO_AUTOPURGE_SNAPRETAINCOUNT": "3", "ZOO_INIT_LIMIT": "5"},
+    **{"ZOO_MAX_CLIENT_CNXNS": "60", "ZOO_STANDALONE_ENABLED": "true", "ZOO_SYNC_LIMIT": "2", "ZOO_TICK_TIME": "2000"},
+}
+
+
+def enter(home, **variables):
+    """Runs the entry point, and returns its result and the zoo.cfg."""
+    directories = {f"ZOO_{name}_DIR": str(home) for name in ("CONF", "DATA", "DATA_LOG", "LOG")}
+    command = [servers.ROOT / "packaging/zookeeper/bin/docker-entrypoint.sh", "true"]
+    done = subprocess.run(command, env={"PATH": os.environ["PATH"], **DEFAULTS, **directories, **variables}, capture_output=True, text=True)
+    lines = (home / "zoo.cfg").read_text().split() if done.returncode == 0 else []
+    return done, dict(line.split("=", 1) for line in lines)
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        {"ZOOKEEPER_SERVER_ID": "2", "ZOOKEEPER_SERVERS": "a:1:2;b:1:2", "ZOOKEEPER_CLIENT_PORT": "7", "ZOOKEEPER_TICK_TIME": "900"},
+        {"ZOO_SERVER_ID": "2", "ZOO_SERVERS": "a:1:2,b:1:2::2", "ZOO_PORT_NUMBER": "7", "ZOO_TICK_TIME": "900", "ZOO_ENABLE_AUTH": "no"},
+    ],
+)
+def test_other_images_form_an_ensemble(tmp_path, variables):
+    # The second start finds the files of the first.
+    for _ in range(2):
+        done, config = enter(tmp_path, ZOOKEEPER_PORT="tcp://127.0.0.1:2181", ZOOKEEPER_COLOUR="red", **variables)
+        assert {"server.1": "a:1:2", "server.2": "b:1:2", "clientPort": "7", "tickTime": "900"}.items() <= config.items(), done
+        assert (tmp_path / "myid").read_text() == "2\n" and "ZOOKEEPER_COLOUR has no effect" in done.stderr
+        assert "ZOOKEEPER_PORT" not in done.stderr
+
+
+def test_no_variables_give_a_standalone_server(tmp_path):
+    done, config = enter(tmp_path, ZOO_4LW_COMMANDS_WHITELIST="*")
+    assert (done.stderr, config["server.1"], config["4lw.commands.whitelist"]) == ("", "localhost:2888:3888;2181", "*")
+
+
+def test_tls_variables(tmp_path):
+    _, config = enter(tmp_path, ZOOKEEPER_SECURE_CLIENT_PORT="7", ZOOKEEPER_SSL_KEYSTORE_LOCATION="/k", ZOOKEEPER_SSL_CLIENT_AUTH="need")
+    assert {"secureClientPort": "7", "ssl.keyStore.location": "/k", "ssl.clientAuth": "need"}.items() <= config.items()
+    assert "clientPort" not in config and "server.1" not in config
+
+
+@pytest.mark.parametrize("name", ["ZOO_ENABLE_AUTH", "ZOO_TLS_CLIENT_ENABLE", "ZOOKEEPER_GROUPS"])
+def test_membership_and_security_are_never_dropped(tmp_path, name):
+    done, _ = enter(tmp_path, **{name: "yes"})
+    assert done.returncode == 2 and name in done.stderr and not (tmp_path / "zoo.cfg").exists()
+
+
+def test_a_java_agent_is_reported():
+    assert b"ignoring -javaagent" in falconer("serve", "--check", JVMFLAGS="-Xmx1g -javaagent:/exporter.jar=7071:/a.yml").stderr
+
+
+def test_common_name_and_key_usage(make_server, tmp_path):
+    def issue(name, cn, *options):
+        request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-subj", f"/CN={cn}"]
+        subprocess.run([*request, "-keyout", f"{name}.key", "-out", f"{name}.crt", *options], cwd=tmp_path, check=True, capture_output=True)
+        (tmp_path / name).write_text((tmp_path / f"{name}.key").read_text() + (tmp_path / f"{name}.crt").read_text())
+        (tmp_path / name).chmod(0o600)
+        return tmp_path / name
+
+    issue("ca", "CA")
+    signed = ["-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
+    ca, port = tmp_path / "ca.crt", servers.free_port()
+    own, encrypting = issue("own", "localhost", *signed), issue("encrypting", "a", *signed, "-addext", "keyUsage=keyAgreement")
+    make_server({"secureClientPort": port, "ssl.keyStore.location": own, "ssl.trustStore.location": ca}).start()
+    tls = ("--tls-ca", ca, "--tls-cert", own, "--timeout", 3)
+    falconer("ls", "/", "--server", f"localhost:{port}", *tls)
+    assert b"another host" in falconer("ls", "/", "--server", f"127.0.0.1:{port}", *tls, code=None).stderr
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(ca)
+    context.load_cert_chain(encrypting)
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 5), server_hostname="localhost") as connection:
+        with pytest.raises(ssl.SSLError, match="(?i)certificate"):
+            connection.recv(1)
