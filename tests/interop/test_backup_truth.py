@@ -89,10 +89,13 @@ def test_a_server_without_a_quorum_does_not_extend_the_backup(tmp_path):
             confirmed = now()
             follower.wait_until_current()
             assert re.findall(r"Zxid: (\w+)", servers.four_letters(leader.port, b"srvr")) == idle, "polls must not write"
+            # The next poll must come before the source gives up on its leader.
+            follower.wait_until_current()
+            time.sleep(0.7)
             # The source cannot tell this from a partition in which the other two continue.
             for server in (leader, other):
                 server.child.send_signal(signal.SIGSTOP)
-            time.sleep(0.2)
+            time.sleep(0.05)
             cut_off = now()
             time.sleep(2.5)
             assert follower.metric("lag_seconds") > 2.5
