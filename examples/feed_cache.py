@@ -17,7 +17,10 @@ def mirror(urls: list[str], path: str) -> None:
     for event in follow(urls, path, None):
         for change in event.changes:
             if change.kind in ("deleted", "revoked"):
-                cache.pop(change.path, None)
+                below = change.path.rstrip("/") + "/"
+                cache = {path: data for path, data in cache.items() if path != change.path and not path.startswith(below)}
+            elif change.kind == "acl_changed" and change.path not in cache:
+                raise PositionLost(f"{change.path} has become readable, with any descendants")
             else:
                 cache[change.path] = change.data.decode(errors="replace")
         if event.is_snapshot or event.changes:

@@ -6,7 +6,7 @@
 
 mod session;
 
-use falconer::feed::{ConsumerError, FeedEvent, FeedOptions, FeedStart};
+use falconer::feed::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart};
 use std::collections::BTreeMap;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,12 +14,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [path] = rest.as_slice() else { return Err("usage: feed_cache [ADDRESS] PATH".into()) };
     let options = FeedOptions::new(&address, path);
     let mut feed = options.open(FeedStart::Snapshot)?;
-    let mut cache = BTreeMap::new();
+    let mut cache = BTreeMap::<String, String>::new();
     loop {
         let updates = match feed.recv() {
             Ok(FeedEvent::Snapshot { nodes, .. }) => {
                 cache.clear();
                 nodes
+            }
+            // A node that becomes readable may have descendants that the feed has withheld.
+            Ok(FeedEvent::Changes { changes, .. })
+                if changes.iter().any(|change| change.kind == FeedChangeKind::AclChanged && !cache.contains_key(&change.path)) =>
+            {
+                feed = options.open(FeedStart::Snapshot)?;
+                continue;
             }
             Ok(FeedEvent::Changes { changes, .. }) => changes,
             Ok(FeedEvent::Disconnected { reason }) => {
@@ -35,10 +42,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             Err(error) => return Err(error.into()),
         };
         for update in updates {
-            match update.stat {
-                Some(_) => cache.insert(update.path, String::from_utf8_lossy(&update.data.unwrap_or_default()).into_owned()),
-                None => cache.remove(&update.path),
-            };
+            if update.stat.is_some() {
+                cache.insert(update.path, String::from_utf8_lossy(&update.data.unwrap_or_default()).into_owned());
+            } else {
+                let below = format!("{}/", update.path.trim_end_matches('/'));
+                cache.retain(|path, _| *path != update.path && !path.starts_with(&below));
+            }
         }
         println!("{}", serde_json::to_string(&cache)?);
     }

@@ -203,6 +203,14 @@ impl<T> SessionMachine<T> {
         self.on_queued(PendingRequest { xid, opcode: request.opcode() }, context, now_ns);
     }
 
+    /// Like [`SessionMachine::send_feed`], for a start with several paths or a filter.
+    #[doc(hidden)]
+    pub fn send_feed_selection(&mut self, selection: &falconer_wire::feed::FeedSelection<'_>, context: Option<T>, now_ns: u64) {
+        let xid = self.take_xid();
+        selection.encode_frame(xid, &mut self.output);
+        self.on_queued(PendingRequest { xid, opcode: falconer_wire::feed::opcode::FEED_SELECT }, context, now_ns);
+    }
+
     /// Queues a request to close the session.
     pub fn close(&mut self, now_ns: u64) {
         self.queue(&Request::CloseSession, None, now_ns);

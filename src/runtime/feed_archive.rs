@@ -1,47 +1,100 @@
-//! The thread that rebuilds old changes for the shards' consumers and watch replays.
+//! The threads that write the change files, and that read them for the shards' consumers and watch replays.
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
-use falconer_core::feed::{ArchiveRead, ArchiveSource, FeedArchive};
-use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use falconer_core::feed::{ArchiveRead, ArchiveSource, ChangeFileLimits, FeedArchive};
+use falconer_core::log::disk::Disk;
+use falconer_core::log::snapshot;
+use falconer_wire::limits::SEGMENT_BYTES;
+use std::sync::{Arc, Weak, mpsc};
+use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Interval at which an idle thread drops what the archive no longer uses.
-const EXPIRE_EVERY: Duration = Duration::from_secs(2);
-/// Interval at which the free memory is measured.
+/// Time for which the writer collects batches, unless many are waiting.
+const WRITE_DELAY: Duration = Duration::from_millis(50);
+/// Interval at which the free memory and disk space are measured.
 const MEASURE_EVERY_MS: u64 = 1000;
+/// The change files take at most this fraction of the space that the log and the next snapshot do not need.
+const SPARE_DIVISOR: u64 = 4;
 
-/// Starts the thread. It takes reads with the index of their core, and exits when all senders are dropped.
+type Archive = FeedArchive<Arc<FileDisk>>;
+
+/// Starts both threads. The reader takes reads with the index of their core. They exit when all senders are dropped.
 pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::Result<mpsc::Sender<(usize, ArchiveRead)>> {
-    let (sender, reads) = mpsc::channel::<(usize, ArchiveRead)>();
-    std::thread::Builder::new().name("archive".into()).spawn(move || {
-        let _abort = AbortOnPanic;
-        sys::lower_priority();
-        let (mut archive, mut free_bytes, mut next_measure_ms) = (FeedArchive::new(disk, server.feed.clone()), 0, 0);
-        let mut timeout = EXPIRE_EVERY;
-        loop {
-            let received = reads.recv_timeout(timeout);
-            timeout = if received.is_err() && archive.is_empty() { Duration::MAX } else { EXPIRE_EVERY };
-            let now_ms = server.now().ms;
-            match received {
-                Ok((core, read)) => {
-                    if now_ms >= next_measure_ms {
-                        (free_bytes, next_measure_ms) =
-                            (server.plan.memory_bytes.saturating_sub(memory::used_bytes()), now_ms + MEASURE_EVERY_MS);
-                    }
-                    server.cores[core].post(CoreMessage::Archive(archive.read(source(&server, free_bytes), read, now_ms)));
-                }
-                Err(RecvTimeoutError::Timeout) => sys::release_own_pages(),
-                Err(RecvTimeoutError::Disconnected) => return,
-            }
-            archive.expire(server.now().ms);
-        }
+    if !server.plan.is_feed_enabled {
+        server.feed.disable();
+    }
+    if server.plan.change_files.keep_ms > 0 {
+        server.feed.activate();
+    }
+    let archive = Arc::new(FeedArchive::new(disk.clone(), server.feed.clone()));
+    archive.set_limits(limits(&server, &disk, archive.bytes()));
+    let writer = {
+        let (server, disk, archive) = (server.clone(), disk.clone(), Arc::downgrade(&archive));
+        thread::Builder::new().name("changes".into()).spawn(move || write(&server, &disk, &archive))?.thread().clone()
+    };
+    let woken = writer.clone();
+    server.feed.set_writer(move || woken.unpark());
+    let (sender, reads) = mpsc::channel();
+    thread::Builder::new().name("archive".into()).spawn(move || {
+        read(&server, &disk, &archive, reads);
+        drop(archive);
+        writer.unpark();
     })?;
     Ok(sender)
+}
+
+/// The pipeline wakes this thread for the first batch of its queue, and again if the queue grows quickly.
+fn write(server: &ServerShared, disk: &FileDisk, archive: &Weak<Archive>) {
+    let (_abort, mut next_measure_ms) = (AbortOnPanic, 0);
+    while let Some(archive) = archive.upgrade() {
+        let now_ms = server.now().ms;
+        if now_ms >= next_measure_ms {
+            archive.set_limits(limits(server, disk, archive.bytes()));
+            next_measure_ms = now_ms + MEASURE_EVERY_MS;
+        }
+        archive.write(now_ms);
+        // Files must give way even if another program fills the disk.
+        let has_files = archive.bytes() > 0;
+        drop(archive);
+        if has_files {
+            thread::park_timeout(Duration::from_millis(MEASURE_EVERY_MS))
+        } else {
+            thread::park()
+        }
+        if !server.feed.is_backlogged() {
+            thread::park_timeout(WRITE_DELAY);
+        }
+    }
+}
+
+/// Returns the plan's limits, lowered so that the log can grow by two segments and the next snapshot fits.
+fn limits(server: &ServerShared, disk: &FileDisk, used_bytes: u64) -> ChangeFileLimits {
+    let size = |name: &String| disk.len(&disk.open(name).ok()??).ok();
+    let snapshot_bytes = disk.list().unwrap_or_default().iter().filter(|name| snapshot::zxid_of(name).is_some()).filter_map(size).max();
+    let needed_bytes = 2 * SEGMENT_BYTES as u64 + 2 * snapshot_bytes.unwrap_or(0);
+    let free_bytes = sys::room(disk.dirs().0).map_or(0, |(free_bytes, _)| free_bytes);
+    let spare_bytes = if disk.is_reserve_in_use() { 0 } else { (free_bytes + used_bytes).saturating_sub(needed_bytes) };
+    let planned = server.plan.change_files;
+    ChangeFileLimits { bytes_max: planned.bytes_max.min(spare_bytes / SPARE_DIVISOR), ..planned }
+}
+
+fn read(server: &ServerShared, disk: &FileDisk, archive: &Archive, reads: mpsc::Receiver<(usize, ArchiveRead)>) {
+    let (_abort, mut free_bytes, mut next_measure_ms) = (AbortOnPanic, 0, 0);
+    for (core, read) in reads {
+        let (now_ms, rebuilds) = (server.now().ms, server.feed.stats().rebuilds);
+        if now_ms >= next_measure_ms {
+            archive.set_limits(limits(server, disk, archive.bytes()));
+            (free_bytes, next_measure_ms) = (server.plan.memory_bytes.saturating_sub(memory::used_bytes()), now_ms + MEASURE_EVERY_MS);
+        }
+        server.cores[core].post(CoreMessage::Archive(archive.read(source(server, free_bytes), read, now_ms)));
+        if server.feed.stats().rebuilds > rebuilds {
+            sys::release_own_pages();
+        }
+    }
 }
 
 fn source(server: &ServerShared, free_memory_bytes: u64) -> Option<ArchiveSource> {

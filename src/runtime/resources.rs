@@ -13,7 +13,7 @@ use crate::config::{Config, LimitsConfig};
 use crate::os::{memory, sys};
 use crate::placement::ThreadPlacement;
 use crate::probe::RING_LOCKED_BYTES;
-use falconer_core::feed::FeedConfig;
+use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
 use falconer_wire::limits::{
     BLOCK_BYTES, FORWARDED_BYTES_MAX, PEER_FRAME_BYTES_MAX, PEER_HANDSHAKES_MAX, PROPOSED_BYTES_MAX, SEGMENT_BYTES,
@@ -123,6 +123,9 @@ pub struct ResourcePlan {
     pub(crate) watch_bytes: u64,
     /// The change feed's buffer, which is part of `own_bytes`.
     pub(crate) feed_bytes: u64,
+    pub(crate) is_feed_enabled: bool,
+    /// The change files get less while the disk is nearly full.
+    pub(crate) change_files: ChangeFileLimits,
     pub(crate) write_queues: SequencerQueueLimits,
     /// Per HTTP listener.
     pub(crate) http_connections: usize,
@@ -190,6 +193,8 @@ impl ResourcePlan {
             queued_bytes: within((2 * eighth).max(frames_bytes), |limits| limits.queued_bytes_max),
             watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
             feed_bytes,
+            is_feed_enabled: config.feed.is_enabled(),
+            change_files: change_file_limits(config, system.disk_bytes),
             write_queues: SequencerQueueLimits {
                 proposed_bytes_max: proposed_bytes as usize,
                 forwarded_bytes_max: waiting_bytes,
@@ -222,6 +227,12 @@ impl ResourcePlan {
     pub fn is_overcommitted(&self) -> bool {
         self.own_bytes.saturating_add(self.tree_bytes).saturating_add(self.client_bytes()) > self.memory_bytes
     }
+}
+
+/// By default the change files take at most a sixteenth of the disk. A retention time is deliberate, and lifts that limit.
+fn change_file_limits(config: &Config, disk_bytes: u64) -> ChangeFileLimits {
+    let (bytes_kept, keep_ms) = (ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16), config.feed.retention_s * 1000);
+    ChangeFileLimits { bytes_max: if keep_ms > 0 { config.feed.retention_limit_mb() << 20 } else { bytes_kept }, bytes_kept, keep_ms }
 }
 
 /// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap and the allocator both keep the addresses

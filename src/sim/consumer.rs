@@ -24,8 +24,8 @@ const ADD_WATCH: i32 = 3;
 #[derive(Clone, Copy)]
 pub(crate) struct ConsumerContext {
     pub now_ms: u64,
-    /// The run has faults that make old history unreadable.
-    pub may_be_unavailable: bool,
+    /// The last zxid that the sending shard has applied.
+    pub applied: Zxid,
     /// The number of failed replays on the consumer's server since it connected.
     pub replays_failed: u64,
 }
@@ -71,7 +71,7 @@ impl SimConsumer {
         let credentials = *rng.pick(&[&b"bob:secret"[..], b"eve:x", SUPER]);
         // A watcher's live events would include a staged backup, which a replay omits.
         let path = *rng.pick(if is_watcher { &["/a", "/b", "/e"][..] } else { &["/", "/", "/", "/a", "/b"] });
-        let interest = Interest { path, is_recursive: rng.chance(85), ids: checker.identities(credentials) };
+        let interest = Interest { path, is_recursive: rng.chance(85), ids: checker.identities(credentials), now: Zxid::ZERO };
         let feed = FeedState { position: None, progress: None, requested: None, consumed: None };
         SimConsumer {
             interest,
@@ -165,7 +165,7 @@ impl SimConsumer {
         if self.is_gone {
             return;
         }
-        self.heard_ms = context.now_ms;
+        (self.heard_ms, self.interest.now) = (context.now_ms, context.applied);
         if !self.has_session {
             return self.on_handshake(&ConnectResponse::decode(frame).expect("a handshake response"));
         }
@@ -181,12 +181,12 @@ impl SimConsumer {
             (Role::Feed(feed), feed::XID) => {
                 let message = FeedMessage::decode(&mut reader).expect("K1: a feed message is malformed");
                 let progress = feed.progress.as_mut().expect("K3: a message arrives outside a feed");
-                checker.feed_message(&self.interest, progress, &message, context.may_be_unavailable);
+                checker.feed_message(&self.interest, progress, &message);
                 feed.consumed = feed.consumed.map(|consumed| consumed + frame.len() as u32);
                 self.received += feed.on_message(&message, &mut self.rng, (self.behaves, &mut self.is_gone));
             }
             (Role::Watcher(progress), ADD_WATCH) => {
-                *progress = Some(WatchProgress { since: header.zxid.into(), received: 0, next: Some(0) })
+                *progress = Some(WatchProgress { since: header.zxid.into(), received: 0, next: Some(0), connected_at: Zxid::ZERO })
             }
             (Role::Watcher(Some(progress)), xid::SET_WATCHES) => {
                 assert_eq!(header.zxid, i64::from(progress.since), "K5: the response to setWatches2 advances the client's zxid");
@@ -218,13 +218,14 @@ impl SimConsumer {
         }
         (self.session, self.has_session) = ((response.session, response.password.try_into().expect("16 bytes")), true);
         Request::Auth { scheme: "digest".into(), credentials: Some(self.credentials) }.encode_frame(xid::AUTH, &mut self.outgoing);
-        let Interest { path, is_recursive, .. } = self.interest;
-        match &self.role {
+        let Interest { path, is_recursive, now, .. } = self.interest;
+        match &mut self.role {
             Role::Feed(_) => {}
             Role::Watcher(None) => {
                 Request::AddWatch { path: path.into(), mode: is_recursive.into() }.encode_frame(ADD_WATCH, &mut self.outgoing)
             }
             Role::Watcher(Some(progress)) => {
+                progress.connected_at = now;
                 let mut body = Vec::new();
                 jute::write_i64(&mut body, progress.since.into());
                 for is_listed in [false, false, false, !is_recursive, is_recursive] {
@@ -262,7 +263,7 @@ impl FeedState {
             }
             FeedMessage::Error(error) => {
                 // Another server may still have the history, so a consumer sometimes tries again.
-                let retries = !behaves && matches!(error, FeedError::TooOld { .. } | FeedError::Unavailable) && rng.chance(50);
+                let retries = !behaves && matches!(error, FeedError::TooOld { .. }) && rng.chance(50);
                 if self.progress.take() != Some(FeedProgress::Forged) && !retries {
                     self.position = None;
                 }

@@ -20,6 +20,9 @@ pub mod opcode {
     pub const FEED: i32 = 2020;
     pub const FEED_CREDIT: i32 = 2021;
     pub const FEED_STOP: i32 = 2022;
+    /// Like `FEED`, with a [`FeedSelection`](super::FeedSelection).
+    #[doc(hidden)]
+    pub const FEED_SELECT: i32 = 2023;
 }
 
 /// A point in the history of one ensemble. It is valid on every member.
@@ -96,6 +99,93 @@ pub struct FeedParams<'a> {
     pub progress_ms: u32,
 }
 
+impl<'a> FeedParams<'a> {
+    fn decode(r: &mut JuteReader<'a>) -> Result<FeedParams<'a>, Malformed> {
+        let (path, recursive) = (r.utf8()?, r.bool()?);
+        let start = match (r.u8()?, FeedPosition::decode(r)?) {
+            (0, _) => FeedStart::Now,
+            (1, _) => FeedStart::Snapshot,
+            (2, position) => FeedStart::Zxid(position.zxid),
+            (3, position) => FeedStart::Position(position),
+            _ => return Err(Malformed),
+        };
+        Ok(FeedParams { path, recursive, start, credit_bytes: read_unsigned(r)?, progress_ms: read_unsigned(r)? })
+    }
+}
+
+fn read_unsigned(r: &mut JuteReader<'_>) -> Result<u32, Malformed> {
+    u32::try_from(r.i32()?).map_err(|_| Malformed)
+}
+
+/// Which changes a feed delivers, and in which form. The default is every change with its data.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FeedFilter {
+    /// Bit N stands for the kind with number N. 0 selects all kinds. A snapshot is not filtered.
+    pub kinds: u32,
+    /// Sends null instead of any data.
+    pub omits_data: bool,
+    /// Precedes a data change or a deletion with the node as it was before, as an `Existing` change in the same group.
+    pub with_previous: bool,
+}
+
+impl FeedFilter {
+    pub fn selects(&self, kind: FeedChangeKind) -> bool {
+        self.kinds == 0 || self.kinds & 1 << kind as u8 != 0
+    }
+
+    /// Returns the bit of the kind with this name.
+    pub fn kind_bit(name: &str) -> Option<u32> {
+        FeedChangeKind::ALL.into_iter().find(|kind| kind.name() == name && *kind != FeedChangeKind::Existing).map(|kind| 1 << kind as u8)
+    }
+}
+
+/// A request that starts a feed with several paths or a filter.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedSelection<'a> {
+    pub params: FeedParams<'a>,
+    /// Followed in the same way as the path in `params`.
+    pub more_paths: Vec<&'a str>,
+    pub filter: FeedFilter,
+}
+
+impl<'a> FeedSelection<'a> {
+    /// Returns whether `op` is the opcode of a request that starts a feed.
+    #[inline]
+    pub fn has_opcode(op: i32) -> bool {
+        op == opcode::FEED || op == opcode::FEED_SELECT
+    }
+
+    /// Decodes the record of either request that starts a feed.
+    pub fn decode(op: i32, body: &'a [u8]) -> Result<FeedSelection<'a>, Malformed> {
+        let r = &mut JuteReader::new(body);
+        let params = FeedParams::decode(r)?;
+        if op == opcode::FEED {
+            return Ok(FeedSelection { params, more_paths: Vec::new(), filter: FeedFilter::default() });
+        }
+        let more_paths = (0..r.vector(4)?.ok_or(Malformed)?).map(|_| r.utf8()).collect::<Result<_, _>>()?;
+        Ok(FeedSelection {
+            params,
+            more_paths,
+            filter: FeedFilter { kinds: read_unsigned(r)?, omits_data: r.bool()?, with_previous: r.bool()? },
+        })
+    }
+
+    /// Appends the whole frame: length, header and record.
+    pub fn encode_frame(&self, xid: i32, out: &mut Vec<u8>) {
+        let mark = out.len();
+        [0, xid, opcode::FEED_SELECT].into_iter().for_each(|field| write_i32(out, field));
+        FeedRequest::Start(self.params).encode(out);
+        write_i32(out, self.more_paths.len() as i32);
+        self.more_paths.iter().for_each(|path| write_string(out, path));
+        write_i32(out, self.filter.kinds as i32);
+        write_bool(out, self.filter.omits_data);
+        write_bool(out, self.filter.with_previous);
+        end_frame(out, mark);
+    }
+}
+
 /// A request that controls the connection's feed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeedRequest<'a> {
@@ -125,20 +215,9 @@ impl<'a> FeedRequest<'a> {
     /// Decodes the record of a request.
     pub fn decode(op: i32, body: &'a [u8]) -> Result<FeedRequest<'a>, Malformed> {
         let r = &mut JuteReader::new(body);
-        let unsigned = |r: &mut JuteReader<'_>| u32::try_from(r.i32()?).map_err(|_| Malformed);
         match op {
-            opcode::FEED => {
-                let (path, recursive) = (r.utf8()?, r.bool()?);
-                let start = match (r.u8()?, FeedPosition::decode(r)?) {
-                    (0, _) => FeedStart::Now,
-                    (1, _) => FeedStart::Snapshot,
-                    (2, position) => FeedStart::Zxid(position.zxid),
-                    (3, position) => FeedStart::Position(position),
-                    _ => return Err(Malformed),
-                };
-                Ok(FeedRequest::Start(FeedParams { path, recursive, start, credit_bytes: unsigned(r)?, progress_ms: unsigned(r)? }))
-            }
-            opcode::FEED_CREDIT => Ok(FeedRequest::Credit { bytes: unsigned(r)? }),
+            opcode::FEED => FeedParams::decode(r).map(FeedRequest::Start),
+            opcode::FEED_CREDIT => Ok(FeedRequest::Credit { bytes: read_unsigned(r)? }),
             opcode::FEED_STOP => Ok(FeedRequest::Stop),
             _ => Err(Malformed),
         }
@@ -185,7 +264,7 @@ pub enum FeedChangeKind {
     DataChanged = 3,
     /// The ACL was set, and the consumer may read the node under the new one.
     AclChanged = 5,
-    /// The ACL was set, and the consumer may no longer read the node. Has no data and no Stat.
+    /// The ACL was set, and the consumer may no longer read the node or list its descendants. Has no data and no Stat.
     Revoked = 6,
     /// The node is part of a snapshot.
     Existing = 7,
@@ -423,6 +502,16 @@ mod tests {
             assert_eq!(FeedRequest::decode(request.opcode(), &body), Ok(request));
             assert!((0..body.len()).all(|end| FeedRequest::decode(request.opcode(), &body[..end]).is_err()));
         }
+    }
+
+    #[test]
+    fn a_selection_round_trips_and_a_truncated_one_is_rejected() {
+        let params = FeedParams { path: "/a", recursive: true, start: FeedStart::Position(POSITION), credit_bytes: 9, progress_ms: 5 };
+        let filter = FeedFilter { kinds: 6, omits_data: false, with_previous: true };
+        let (selection, mut frame) = (FeedSelection { params, more_paths: vec!["/b", "/c"], filter }, Vec::new());
+        selection.encode_frame(1, &mut frame);
+        assert_eq!(FeedSelection::decode(opcode::FEED_SELECT, &frame[12..]), Ok(selection));
+        assert!((12..frame.len()).all(|end| FeedSelection::decode(opcode::FEED_SELECT, &frame[12..end]).is_err()));
     }
 
     #[test]

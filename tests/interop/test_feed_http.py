@@ -116,12 +116,8 @@ def test_a_position_from_before_a_restore_is_an_error(served):
     backup = request(server, "GET", "/commands/snapshot", token(server)).body
     assert request(server, "POST", "/commands/restore", token(server), backup).status == 200
     assert b"event: changes" not in stream.response.read()
-    # The feed first advances to the restore. A consumer that ignores `end` and reconnects is then refused.
-    resumed = Stream(server, "path=/", {"Last-Event-ID": stream.last_id})
-    name, error = resumed.next()
-    assert (name, error["reason"]) == ("end", "restored")
-    response = request(server, "GET", "/api/feed?path=/", {"Last-Event-ID": resumed.last_id})
-    assert (response.status, json.loads(response.body)) == (410, error)
+    response = request(server, "GET", "/api/feed?path=/", {"Last-Event-ID": stream.last_id})
+    assert (response.status, json.loads(response.body)["reason"]) == (410, "restored")
 
 
 def test_a_zxid_that_an_offline_restore_discarded_is_an_error(served, make_server, tmp_path):

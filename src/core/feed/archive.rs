@@ -1,27 +1,21 @@
-//! Serves changes that are no longer in memory. Runs on one background thread per server.
+//! Keeps the change files, and serves the changes that are no longer in memory from them.
 //!
-//! It rebuilds the changes between two snapshots at most once for all readers, and keeps them in a temporary file (`span`). A slow reader
-//! therefore holds no memory, and readers at different positions do not undo each other's work. Errors end the reader's feed; unlike those
-//! of replication, they never stop the server.
+//! One background thread writes and another reads. A read costs in proportion to the changes after its position, and a slow reader holds
+//! nothing. If the files cannot serve a position, the reader gets a final error; unlike those of replication, no error stops the server.
 
-use super::span::{PastTree, Span, SpanError};
-use super::{ChangeBatch, FeedHub};
+use super::backfill::Backfill;
+use super::files::{ChangeFileLimits, ChangeFiles};
+use super::{ChangeBatch, FeedHub, feed_position};
 use crate::log::disk::Disk;
 use crate::log::feed::LogReaderMap;
-use crate::log::snapshot;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::feed::FeedError;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Maximum number of spans. The least recently used one is dropped first.
-const SPANS_MAX: usize = 8;
-/// Time after which an unused span is dropped.
-const SPAN_IDLE_MS: u64 = 60_000;
-/// Time for which the tree of the last rebuild is kept. A fast reader returns within it, and needs only the log since then to reach the
-/// shard's buffer; loading a snapshot each time could leave it behind for good.
-const TREE_IDLE_MS: u64 = 10_000;
+/// Maximum size of the tree that is loaded for a reader without a saved position.
+const BACKFILL_TREE_BYTES_MAX: u64 = 40 << 20;
 
 /// The data directory as the pipeline sees it at one moment.
 pub struct ArchiveSource {
@@ -29,7 +23,7 @@ pub struct ArchiveSource {
     pub(crate) log: LogReaderMap,
     pub(crate) log_base: LogPosition,
     /// The end of the last batch applied to the live tree. The log may hold uncommitted batches after it.
-    pub(crate) committed: Zxid,
+    pub(crate) committed: LogPosition,
     /// The current snapshot. A newer file may be incomplete.
     pub(crate) snapshot_zxid: Option<Zxid>,
     pub(crate) hash_seed: u64,
@@ -41,18 +35,14 @@ impl ArchiveSource {
     pub(super) fn starts_empty(&self) -> bool {
         self.log_base == LogPosition::default()
     }
-
-    /// Returns the last zxid that can be rebuilt. A quorum can commit a batch before it is durable here.
-    fn end(&self) -> Zxid {
-        let durable = self.log.durable().zxid;
-        if falconer_wire::mutant!(FeedDeliversUncommitted) { durable } else { self.committed.min(durable) }
-    }
 }
 
 /// A shard's request to the archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRead {
     pub(crate) after: Zxid,
+    /// The reader resumes at a position that a server has given it.
+    pub(crate) is_resuming: bool,
     /// Asks for this session's watermark, if it is later than `after`, instead of the changes.
     pub(crate) watermark_of: Option<i64>,
 }
@@ -69,124 +59,119 @@ pub(crate) enum ArchiveOutcome {
     Failed(FeedError),
 }
 
-/// Reads old changes from a data directory.
+struct ArchiveState {
+    files: ChangeFiles,
+    limits: ChangeFileLimits,
+    /// The backfills that have been tried: end, start and whether the reader was resuming. All have the same end.
+    backfills: BTreeSet<(Zxid, Zxid, bool)>,
+}
+
+/// Writes and reads the change files of a data directory.
 pub struct FeedArchive<D: Disk> {
     disk: D,
     hub: Arc<FeedHub>,
-    cluster: u128,
-    /// Each with the time of its last use. The most recently used one is last.
-    spans: Vec<(Span<D::File>, u64)>,
-    /// The tree after the last rebuild, and the time at which [`FeedArchive::expire`] first saw it. A rebuild can take long.
-    tree: Option<(PastTree, Option<u64>)>,
+    state: Mutex<ArchiveState>,
 }
 
 impl<D: Disk> FeedArchive<D> {
+    /// Opens the files. If there are any, the ensemble has had a consumer, so the server records. Call before the log is replayed.
     pub fn new(disk: D, hub: Arc<FeedHub>) -> FeedArchive<D> {
-        FeedArchive { disk, hub, cluster: 0, spans: Vec::new(), tree: None }
+        let mut files = ChangeFiles::open(&disk);
+        if files.bytes() > 0 {
+            hub.activate();
+        }
+        if !hub.is_recording() {
+            files.clear(&disk);
+        }
+        hub.set_stored(files.start(), files.end().zxid);
+        FeedArchive {
+            disk,
+            hub,
+            state: Mutex::new(ArchiveState { files, limits: ChangeFileLimits::default(), backfills: BTreeSet::new() }),
+        }
+    }
+
+    /// Returns the size of the files.
+    pub fn bytes(&self) -> u64 {
+        self.lock().files.bytes()
+    }
+
+    /// Sets the limits, which the next write enforces.
+    pub fn set_limits(&self, limits: ChangeFileLimits) {
+        self.lock().limits = limits;
+    }
+
+    /// Writes the batches that the pipeline has recorded since the last call.
+    pub fn write(&self, now_ms: u64) {
+        drop(self.written(now_ms));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ArchiveState> {
+        self.state.lock().expect("lock poisoned")
+    }
+
+    fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
+        let mut state = self.lock();
+        let ArchiveState { files, limits, .. } = &mut *state;
+        files.append(&self.disk, self.hub.take_queue().iter().map(Arc::as_ref), *limits, now_ms);
+        files.trim(&self.disk, *limits, 0, now_ms);
+        self.hub.set_stored(files.start(), files.end().zxid);
+        state
     }
 
     /// Serves a read. `source` is `None` while a peer's snapshot is being installed.
-    pub fn read(&mut self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
+    pub fn read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
         let Some(source) = source else { return ArchiveReply(ArchiveOutcome::NotYet) };
-        if std::mem::replace(&mut self.cluster, source.cluster) != source.cluster {
-            (self.spans, self.tree) = (Vec::new(), None);
+        self.hub.skip_to(feed_position(source.cluster, source.committed));
+        let mut may_backfill = read.watermark_of.is_none();
+        // Each step takes the lock anew and writes first, so a long search does not make the queue overflow.
+        ArchiveReply(loop {
+            let (indexed_after, complete_after) = (self.hub.indexed().0, self.hub.deleted().complete_after());
+            let mut state = self.written(now_ms);
+            let files = &mut state.files;
+            let oldest = files.start().max(complete_after);
+            let watermark = read.watermark_of.and_then(|session| files.watermark(session));
+            if watermark.is_none() && indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
+                let start = files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
+                start.into_iter().for_each(|start| self.hub.on_indexed(start, indexed_after));
+            } else if read.watermark_of.is_some() {
+                break ArchiveOutcome::Watermark(watermark);
+            } else if read.after >= files.end().zxid.max(oldest) {
+                break ArchiveOutcome::NotYet;
+            } else if read.after >= oldest {
+                if let Some(batches) = files.read(&self.disk, read.after) {
+                    break ArchiveOutcome::Batches(batches);
+                }
+            } else if read.after < complete_after || !std::mem::take(&mut may_backfill) {
+                break ArchiveOutcome::Failed(FeedError::TooOld { oldest });
+            } else if let Some(start) = Backfill::find_start(&self.disk, &source, read.after) {
+                // A quorum can commit a batch before it is durable here.
+                if oldest > source.log.durable().zxid {
+                    break ArchiveOutcome::NotYet;
+                }
+                self.backfill(state, &source, start, read.is_resuming, now_ms);
+            }
+        })
+    }
+
+    /// Extends the files back to `start`, unless that has failed before or would cost too much.
+    fn backfill(&self, mut state: MutexGuard<'_, ArchiveState>, source: &ArchiveSource, start: Zxid, is_resuming: bool, now_ms: u64) {
+        let (end, bytes_max) = (state.files.start(), state.limits.bytes_max.min(state.limits.bytes_kept));
+        state.backfills.retain(|(tried_end, ..)| *tried_end == end);
+        // Files that are this full may have dropped the very changes that are wanted.
+        if state.files.bytes() >= bytes_max / 2 || !state.backfills.insert((end, start, is_resuming)) {
+            return;
         }
-        let outcome = match read.watermark_of {
-            Some(session) => self.find_watermark(&source, session, read.after, now_ms),
-            None => self.read_changes(&source, read.after, now_ms),
-        };
-        ArchiveReply(outcome.unwrap_or_else(|error| {
-            tracing::warn!(after = %read.after, %error, "cannot rebuild old changes for a consumer");
-            self.spans.clear();
-            ArchiveOutcome::Failed(FeedError::Unavailable)
-        }))
-    }
-
-    /// Drops the tree and the spans that are no longer used.
-    pub fn expire(&mut self, now_ms: u64) {
-        self.tree.take_if(|(_, since_ms)| now_ms >= *since_ms.get_or_insert(now_ms) + TREE_IDLE_MS);
-        self.spans.retain(|(_, used_ms)| now_ms < used_ms + SPAN_IDLE_MS);
-    }
-
-    /// Whether there is nothing for [`FeedArchive::expire`] to drop.
-    pub fn is_empty(&self) -> bool {
-        self.tree.is_none() && self.spans.is_empty()
-    }
-
-    fn read_changes(&mut self, source: &ArchiveSource, after: Zxid, now_ms: u64) -> Result<ArchiveOutcome, SpanError> {
-        if !self.spans.iter().any(|(span, _)| (span.start..span.end).contains(&after)) {
-            let starts = self.starts(source)?;
-            if starts.first().is_none_or(|oldest| after < *oldest) {
-                return Ok(ArchiveOutcome::Failed(FeedError::TooOld { oldest: starts.first().copied().unwrap_or(source.committed) }));
-            }
-            if after >= source.end() {
-                return Ok(ArchiveOutcome::NotYet);
-            }
-            self.rebuild(source, &starts, after, now_ms)?;
+        let memory_bytes_max = source.free_memory_bytes.min(if is_resuming { u64::MAX } else { BACKFILL_TREE_BYTES_MAX });
+        let backfill = Backfill { start, end, memory_bytes_max, disk_bytes_max: bytes_max - state.files.bytes() };
+        drop(state);
+        let older = backfill.load(&self.disk, source).and_then(|tree| {
+            self.hub.update_stats(|stats| stats.rebuilds += 1);
+            backfill.run(&self.disk, source, tree, now_ms)
+        });
+        match older {
+            Ok(older) => self.lock().files.prepend(&self.disk, older),
+            Err(error) => tracing::warn!(%start, %end, %error, "cannot rebuild old changes for a consumer"),
         }
-        self.touch(after, now_ms);
-        let (span, _) = self.spans.last().expect("the span was just used");
-        span.read(&self.disk, after).map(ArchiveOutcome::Batches)
-    }
-
-    /// Searches the spans from the newest back to the one that holds `after`.
-    fn find_watermark(&mut self, source: &ArchiveSource, session: i64, after: Zxid, now_ms: u64) -> Result<ArchiveOutcome, SpanError> {
-        // The last two marks are often in different spans, and spans can overlap.
-        let (starts, mut marks) = (self.starts(source)?, BTreeSet::new());
-        for &start in starts.iter().rev().filter(|start| **start < source.end()) {
-            if !self.spans.iter().any(|(span, _)| span.start == start) {
-                self.rebuild(source, &starts, start, now_ms)?;
-            }
-            self.touch(start, now_ms);
-            marks.extend(self.spans.last().expect("the span was just used").0.watermarks.last_marks(session));
-            let watermark = marks.iter().nth_back(1).copied();
-            if watermark.is_some() || start <= after {
-                return Ok(ArchiveOutcome::Watermark(watermark));
-            }
-        }
-        Ok(ArchiveOutcome::Watermark(None))
-    }
-
-    /// Marks the span that holds the changes after `after` as the most recently used.
-    fn touch(&mut self, after: Zxid, now_ms: u64) {
-        let at = self.spans.iter().position(|(span, _)| (span.start..span.end).contains(&after)).expect("the span exists");
-        let (span, _) = self.spans.remove(at);
-        self.spans.push((span, now_ms));
-    }
-
-    /// Returns the zxids from which the log can be applied, in order: those of the snapshots, and 0 if the log is complete.
-    fn starts(&self, source: &ArchiveSource) -> Result<Vec<Zxid>, SpanError> {
-        let is_usable = |zxid: &Zxid| *zxid >= source.log_base.zxid && Some(*zxid) <= source.snapshot_zxid;
-        let mut starts: Vec<Zxid> = self.disk.list()?.iter().filter_map(|name| snapshot::zxid_of(name)).filter(is_usable).collect();
-        starts.extend(source.starts_empty().then_some(Zxid::ZERO));
-        starts.sort_unstable();
-        starts.dedup();
-        Ok(starts)
-    }
-
-    /// Builds or extends the span that holds the changes after `after`.
-    fn rebuild(&mut self, source: &ArchiveSource, starts: &[Zxid], after: Zxid, now_ms: u64) -> Result<(), SpanError> {
-        let next = starts.partition_point(|start| *start <= after);
-        let (start, end) = (starts[next - 1], starts.get(next).map_or(source.end(), |next| source.end().min(*next)));
-        let kept = self.tree.take().map(|(tree, _)| tree);
-        let shorter = self.spans.iter().position(|(span, _)| span.start == start).map(|at| self.spans.remove(at).0);
-        let mut span = match shorter.filter(|span| kept.as_ref().is_some_and(|tree| tree.position.zxid == span.end)) {
-            Some(span) => span,
-            None => Span::new(&self.disk, start)?,
-        };
-        let mut tree = match kept.filter(|tree| tree.position.zxid == span.end) {
-            Some(tree) => tree,
-            None => {
-                self.hub.update_stats(|stats| stats.rebuilds += 1);
-                PastTree::load(&self.disk, source, start)?
-            }
-        };
-        span.extend(&self.disk, &source.log, &mut tree, end)?;
-        if self.spans.len() == SPANS_MAX {
-            self.spans.remove(0);
-        }
-        self.spans.push((span, now_ms));
-        self.tree = Some((tree, None));
-        Ok(())
     }
 }

@@ -3,17 +3,17 @@
 //! A cursor advances only along consecutive batches that the shard has applied, so a reader never skips a change or sees an uncommitted
 //! one. Where batches are missing, the scan stops and the reader fetches them from the archive.
 
-use super::{ChangeBatch, FeedHub, RecordedChange, feed_position};
+use super::{ChangeAccess, ChangeBatch, FeedHub, RecordedChange, feed_position};
+use crate::tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::{FeedError, FeedPosition};
+use falconer_wire::limits::TURN_WORK_MAX;
 use falconer_wire::mutant;
+use falconer_wire::record::Acl;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-/// Time for which a shard keeps buffering after its last consumer has left, so that a returning consumer needs no rebuild.
-const LINGER_MS: u64 = 600_000;
 /// Number of batches and changes after which a scan pauses: about 0.2 ms.
 const SCAN_STEPS_MAX: u64 = 8192;
 /// Work for passing over one batch or change.
@@ -39,6 +39,11 @@ enum CursorPrecision {
 impl ChangeCursor {
     pub fn at(position: FeedPosition) -> ChangeCursor {
         ChangeCursor { position, precision: CursorPrecision::Position }
+    }
+
+    /// Whether a server has named the whole position.
+    pub fn is_exact(&self) -> bool {
+        self.precision == CursorPrecision::Position
     }
 
     pub fn at_zxid(zxid: Zxid) -> ChangeCursor {
@@ -107,7 +112,6 @@ pub(crate) struct ChangeHistory {
     recent: BatchRun,
     /// The last batches read from the archive.
     fetched: BatchRun,
-    buffer_until_ms: Option<u64>,
 }
 
 impl ChangeHistory {
@@ -118,7 +122,7 @@ impl ChangeHistory {
 
     /// Starts again at the tree that the pipeline has loaded from a peer's snapshot.
     pub fn reset(&mut self) {
-        *self = ChangeHistory { buffer_until_ms: self.buffer_until_ms, ..ChangeHistory::new(self.hub.clone()) };
+        *self = ChangeHistory::new(self.hub.clone());
     }
 
     pub fn hub(&self) -> &FeedHub {
@@ -152,19 +156,6 @@ impl ChangeHistory {
         }
     }
 
-    /// Makes the pipeline record every batch that it applies after this shard's next request.
-    pub fn keep_buffering(&mut self, now_ms: u64) {
-        if self.buffer_until_ms.replace(now_ms + LINGER_MS).is_none() {
-            self.hub.buffering_shards.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    pub fn stop_buffering_if_due(&mut self, now_ms: u64) {
-        if self.buffer_until_ms.take_if(|until_ms| *until_ms <= now_ms).is_some() {
-            self.hub.buffering_shards.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
     pub fn set_fetched(&mut self, batches: Vec<ChangeBatch>) {
         self.fetched = BatchRun::default();
         batches.into_iter().for_each(|batch| self.fetched.push(Arc::new(batch)));
@@ -175,29 +166,48 @@ impl ChangeHistory {
         after == self.tip.zxid || self.recent.covers(after) || self.fetched.covers(after)
     }
 
+    /// Returns the batches from which the changes after `after` can be read, if the hub has seen all deletions since.
+    fn run_after(&self, after: Zxid) -> Option<&BatchRun> {
+        if self.recent.covers(after) {
+            return Some(&self.recent);
+        }
+        let (indexed_after, indexed_until) = self.hub.indexed();
+        (self.fetched.covers(after) && indexed_after <= after && self.tip.zxid <= indexed_until).then_some(&self.fetched)
+    }
+
     /// Passes the changes of each transaction after the cursor to `visit`, until it returns false, and advances the cursor past them. Also
-    /// returns the work done, excluding that of `visit`. Must not be called while the shard applies a batch.
-    pub fn scan(&self, cursor: &mut ChangeCursor, mut visit: impl FnMut(&ChangeBatch, &[RecordedChange]) -> bool) -> (ScanOutcome, u64) {
-        let mut steps = 0;
+    /// returns the work done, excluding that of `visit`. `view` is the shard's tree, and `permits` checks an ACL for the reader. Must not be
+    /// called while the shard applies a batch.
+    pub fn scan(
+        &self,
+        cursor: &mut ChangeCursor,
+        (view, permits): (&TreeView, &dyn Fn(&[Acl]) -> bool),
+        mut visit: impl FnMut(&ChangeBatch, &[RecordedChange], &ChangeAccess<'_>) -> bool,
+    ) -> (ScanOutcome, u64) {
+        let (deleted, mut steps) = (self.hub.deleted(), 0);
+        let access = ChangeAccess::new(view, &deleted, permits);
+        let mut visit = |batch: &ChangeBatch, group: &[RecordedChange]| visit(batch, group, &access) && access.work() < TURN_WORK_MAX;
+        // The ACLs that protected the changes before a restore are lost with the old tree.
+        let restore = deleted.restore_after(cursor.position.zxid).filter(|at| *at <= self.tip.zxid);
         let outcome = loop {
             let after = cursor.position.zxid;
             if after == self.tip.zxid {
                 break self.check(cursor, self.tip).map_or_else(ScanOutcome::Failed, |()| ScanOutcome::CaughtUp);
             }
-            let Some(run) = [&self.recent, &self.fetched].into_iter().find(|run| run.covers(after)) else {
+            let Some(run) = self.run_after(after).filter(|_| after >= deleted.complete_after()) else {
                 if let Some(first) = self.recent.batches.front().filter(|_| steps > 0 && mutant!(FeedSkipsToLive)) {
                     *cursor = ChangeCursor::at(first.start);
                 }
                 break ScanOutcome::Missing;
             };
             // The archive may be ahead of this shard.
-            let mut batches = run.after(after).take_while(|batch| batch.end.zxid <= self.tip.zxid || mutant!(FeedDeliversUncommitted));
-            if let Some(outcome) = batches.find_map(|batch| self.scan_batch(batch, cursor, &mut steps, &mut visit)) {
+            let mut batches = run.after(after).take_while(|batch| batch.end.zxid <= self.tip.zxid);
+            if let Some(outcome) = batches.find_map(|batch| self.scan_batch(batch, cursor, restore, &mut steps, &mut visit)) {
                 break outcome;
             }
             assert!(cursor.position.zxid > after, "a cursor is never ahead of its shard");
         };
-        (outcome, steps * STEP_WORK)
+        (outcome, steps * STEP_WORK + access.work())
     }
 
     /// Returns `None` if the scan continues with the next batch.
@@ -205,6 +215,7 @@ impl ChangeHistory {
         &self,
         batch: &ChangeBatch,
         cursor: &mut ChangeCursor,
+        restore: Option<Zxid>,
         steps: &mut u64,
         visit: &mut impl FnMut(&ChangeBatch, &[RecordedChange]) -> bool,
     ) -> Option<ScanOutcome> {
@@ -213,8 +224,8 @@ impl ChangeHistory {
         if let Err(error) = self.check(cursor, own) {
             return Some(ScanOutcome::Failed(error));
         }
-        if batch.is_restore {
-            return Some(ScanOutcome::Failed(FeedError::Restored { at: batch.end.zxid }));
+        if let Some(at) = restore {
+            return Some(ScanOutcome::Failed(FeedError::Restored { at }));
         }
         let is_seen = |change: &RecordedChange| change.zxid < after || change.zxid == after && !mutant!(FeedResumesOneEarly);
         let unseen = &batch.changes[batch.changes.partition_point(is_seen)..];

@@ -1,4 +1,4 @@
-//! A resumable walk over a subtree in one version of the tree: parents first, siblings in name order.
+//! A resumable walk over subtrees in one version of the tree: parents first, siblings in name order.
 
 use crate::tree::replacement::PARTS;
 use crate::tree::{NodeRef, TreeView, path};
@@ -7,14 +7,17 @@ use std::sync::Arc;
 pub(crate) struct SubtreeWalk {
     view: Arc<TreeView>,
     top_bytes: usize,
+    /// The tops of the subtrees that follow the current one.
+    later_tops: std::vec::IntoIter<String>,
     is_recursive: bool,
-    /// The node to visit next, or `None` at the end.
+    /// The node to visit next, or `None` at the end of a subtree.
     next: Option<String>,
 }
 
 impl SubtreeWalk {
-    pub fn new(view: Arc<TreeView>, top: &str, is_recursive: bool) -> SubtreeWalk {
-        SubtreeWalk { next: view.find(top).map(|_| top.into()), view, top_bytes: top.len(), is_recursive }
+    pub fn new<'a>(view: Arc<TreeView>, tops: impl Iterator<Item = &'a str>, is_recursive: bool) -> SubtreeWalk {
+        let tops: Vec<String> = tops.filter(|top| view.find(top).is_some()).map(String::from).collect();
+        SubtreeWalk { view, top_bytes: 0, later_tops: tops.into_iter(), is_recursive, next: None }
     }
 
     pub fn view(&self) -> &Arc<TreeView> {
@@ -24,7 +27,7 @@ impl SubtreeWalk {
     /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped with its descendants, which getChildren
     /// would not reveal either; the inner result is then `None`.
     pub fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
-        let path = self.next.take()?;
+        let path = self.next.take().or_else(|| self.later_tops.next().inspect(|top| self.top_bytes = top.len()))?;
         let node = self.view.find(&path).expect("the walk names only existing nodes");
         let is_visible = !path::is_within(&path, PARTS) && may_read(node);
         let first_child = if is_visible && self.is_recursive { node.children().next() } else { None };

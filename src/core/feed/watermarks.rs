@@ -25,7 +25,7 @@ impl Watermarks {
     }
 
     /// Returns the session's last two marks, or as many as it has.
-    pub fn last_marks(&self, session: i64) -> impl Iterator<Item = Zxid> {
+    pub fn last_marks(&self, session: i64) -> impl DoubleEndedIterator<Item = Zxid> {
         self.marks.get(&session).into_iter().flat_map(|(previous, newest)| previous.iter().chain([newest]).copied())
     }
 

@@ -6,7 +6,7 @@
 //! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
 //! batch carries a compacted view of the unchanged tree.
 
-use crate::feed::{ChangeBatch, ChangeRecorder};
+use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
 use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView};
 use falconer_wire::batch::Batch;
 use falconer_wire::prefetch;
@@ -108,12 +108,12 @@ impl CommittedChange {
 impl CommittedBatch {
     /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
     pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
-        CommittedBatch::apply(state, batch, boot, server, false)
+        CommittedBatch::apply(state, batch, boot, server, None)
     }
 
-    /// Like [`CommittedBatch::new`]. With `records`, also records the changes for the change feed.
-    pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
-        let mut recorder = records.then(|| ChangeRecorder::new(state, &batch));
+    /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
+    pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: Option<&FeedHub>) -> CommittedBatch {
+        let mut recorder = feed.filter(|feed| feed.is_recording()).map(|_| ChangeRecorder::new(state, &batch));
         let count = batch.header().count as usize;
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
@@ -124,8 +124,12 @@ impl CommittedBatch {
             prefetch::tail(&results);
             prefetch::tail(&changes);
             let own = txn.origin.boot == boot && txn.origin.server == server;
-            let behind_reads = own && txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0;
-            let before = behind_reads.then(|| state.publish());
+            let mut before = None;
+            // The sequence number of a mark has this flag too, so other writes pay nothing for finding marks.
+            if txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0 {
+                before = own.then(|| state.publish());
+                feed.into_iter().filter(|_| is_mark(txn)).for_each(FeedHub::activate);
+            }
             // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
             match &mut recorder {
@@ -142,6 +146,7 @@ impl CommittedBatch {
         }
         drop((applied, ahead));
         let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
+        feed.zip(recorded.as_ref()).into_iter().for_each(|(feed, recorded)| feed.record(recorded));
         CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None, recorded }
     }
 

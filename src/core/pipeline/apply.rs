@@ -7,6 +7,7 @@
 use super::work::{BackgroundTask, TaskResult};
 use super::{Pipeline, PipelineConfig, PipelineEffect, ShardMessage};
 use crate::cost::nodes_of_steps;
+use crate::feed::FeedHub;
 use crate::handoff::committed::{BatchTimes, CommittedBatch};
 use crate::sequencer::{ValidationJob, ValidationResult};
 use crate::tree::TreeState;
@@ -19,13 +20,13 @@ pub struct LargeBatch {
     batch: Arc<Batch>,
     times: Option<BatchTimes>,
     config: PipelineConfig,
-    records: bool,
+    feed: Arc<FeedHub>,
 }
 
 impl LargeBatch {
     /// Applies the batch. Returns the new `TreeState` and the results.
     pub fn apply(mut self) -> (Box<TreeState>, CommittedBatch) {
-        let committed = CommittedBatch::apply(&mut self.state, self.batch, self.config.boot, self.config.server, self.records);
+        let committed = CommittedBatch::apply(&mut self.state, self.batch, self.config.boot, self.config.server, Some(&self.feed));
         (self.state, committed.timed(self.times))
     }
 }
@@ -78,10 +79,10 @@ impl Pipeline {
             self.begin_replacement(batch);
         } else if self.config.large_step_nodes.is_some_and(|nodes| nodes_of_steps(self.tree.state(), &batch) >= nodes) {
             self.unapplied.push_back(batch.clone());
-            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config, records: self.feed.is_recording() };
+            let step = LargeBatch { state: self.tree.lend(), batch, times, config: self.config, feed: self.feed.clone() };
             self.effects.push_back(PipelineEffect::Work(BackgroundTask::Apply(step)));
         } else {
-            let committed = self.tree.apply(batch, self.config.boot, self.config.server, self.feed.is_recording());
+            let committed = self.tree.apply(batch, self.config.boot, self.config.server, &self.feed);
             self.shard_messages.push_back(ShardMessage::Batch(Arc::new(committed.timed(times))));
         }
     }

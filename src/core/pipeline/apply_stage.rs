@@ -11,6 +11,7 @@
 use super::tree::apply_batch;
 use super::work::BackgroundTask;
 use super::{Pipeline, PipelineEffect, ShardMessage};
+use crate::feed::FeedHub;
 use crate::handoff::committed::{BatchTimes, CommittedBatch};
 use crate::tree::TreeState;
 use falconer_wire::batch::Batch;
@@ -44,7 +45,7 @@ enum Step {
         times: Option<BatchTimes>,
         boot: u32,
         server: u16,
-        records: bool,
+        feed: Arc<FeedHub>,
     },
     Return,
 }
@@ -61,9 +62,9 @@ impl StageTask {
     /// Runs the task. `held` keeps the state between the tasks of a stream.
     pub(super) fn run(self, held: &mut Option<Box<TreeState>>) -> StageResult {
         StageResult(match self.0 {
-            Step::Apply { state, batch, times, boot, server, records } => {
+            Step::Apply { state, batch, times, boot, server, feed } => {
                 let state = held.get_or_insert_with(|| state.expect("the first task of a stream carries the state"));
-                let committed = Arc::new(apply_batch(state, batch, boot, server, records).timed(times));
+                let committed = Arc::new(apply_batch(state, batch, boot, server, &feed).timed(times));
                 Outcome::Applied { committed, memory_bytes: state.memory_bytes() }
             }
             Step::Return => Outcome::Returned(held.take().expect("only a lent state is recalled")),
@@ -143,8 +144,8 @@ impl Pipeline {
         stage.is_loaded |= is_large;
         stage.in_flight_bytes += batch.bytes().len();
         stage.in_flight.push_back(batch.clone());
-        let (boot, server, records) = (self.config.boot, self.config.server, self.feed.is_recording());
-        self.send_to_stage(Step::Apply { state, batch: batch.clone(), times, boot, server, records });
+        let (boot, server, feed) = (self.config.boot, self.config.server, self.feed.clone());
+        self.send_to_stage(Step::Apply { state, batch: batch.clone(), times, boot, server, feed });
         true
     }
 

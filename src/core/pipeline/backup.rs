@@ -33,7 +33,7 @@ impl BackupSource {
     /// Releases the view, and describes the files to the change feed's archive. `hash_seed`: see [`crate::tree::TreeState::with_seed`].
     pub fn into_archive_source(self, hash_seed: u64, free_memory_bytes: u64) -> ArchiveSource {
         let BackupSource { cluster, log, log_base, position, snapshot_zxid, .. } = self;
-        ArchiveSource { cluster, log, log_base, committed: position.zxid, snapshot_zxid, hash_seed, free_memory_bytes }
+        ArchiveSource { cluster, log, log_base, committed: position, snapshot_zxid, hash_seed, free_memory_bytes }
     }
 
     /// Streams a snapshot file in chunks until `take` returns false. Releases the view as early as possible.

@@ -49,6 +49,7 @@ impl Pipeline {
             Err(bad) => tracing::warn!(error = %bad, "restore failed: invalid snapshot"),
         }
         let committed = self.tree.replace(made.map(|state| *state), batch);
+        committed.recorded().into_iter().for_each(|changes| self.feed.record(changes));
         if !self.unapplied.is_empty() {
             falconer_wire::mark!("committed batches held during a tree replacement");
         }

@@ -1,5 +1,6 @@
 //! The server's single `TreeState`. It is only ever exposed at a batch boundary.
 
+use crate::feed::FeedHub;
 use crate::handoff::committed::CommittedBatch;
 use crate::integrity::DigestHistory;
 use crate::tree::snapshot::SnapshotLoadError;
@@ -13,9 +14,9 @@ const PARTS_PER_BATCH: usize = 2;
 const PARTS_PER_TICK: usize = 64;
 
 /// Applies a batch, after a share of the compaction work.
-pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
+pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
     state.compact(PARTS_PER_BATCH, false);
-    CommittedBatch::apply(state, batch, boot, server, records)
+    CommittedBatch::apply(state, batch, boot, server, Some(feed))
 }
 
 /// The `TreeState`, its published view and its log position.
@@ -101,9 +102,9 @@ impl AppliedTree {
     }
 
     /// Applies a batch: see [`CommittedBatch::apply`].
-    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, records: bool) -> CommittedBatch {
+    pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
         self.move_to(batch.position());
-        let committed = apply_batch(self.state_mut(), batch, boot, server, records);
+        let committed = apply_batch(self.state_mut(), batch, boot, server, feed);
         self.view = committed.view().clone();
         committed
     }

@@ -1,13 +1,13 @@
 //! The change feed consumers of one shard, at most one per connection.
 //!
-//! A consumer that has caught up is *idle*: it is listed under its path and costs nothing until a batch changes a node there. Its cursor is
-//! implicitly at the shard's last batch.
+//! A consumer that has caught up is *idle*: it is listed under the common ancestor of its paths and costs nothing until a batch changes a node
+//! there. Its cursor is implicitly at the shard's last batch.
 
 use super::readers::{Reader, ReaderQueue};
 use crate::conn_id::ConnId;
 use crate::feed::{ChangeBatch, ChangeCursor, SubtreeWalk};
 use crate::tree::path;
-use falconer_wire::feed::FeedPosition;
+use falconer_wire::feed::{FeedFilter, FeedPosition};
 use falconer_wire::limits::BATCH_TXNS_MAX;
 use falconer_wire::prefetch;
 use falconer_wire::zxid::Zxid;
@@ -17,10 +17,84 @@ use std::rc::Rc;
 /// Maximum length of a consumer's path, which bounds the search for the consumers of a change.
 pub(super) const PATH_BYTES_MAX: usize = 4096;
 
-pub(super) struct Consumer {
-    /// Shared by all consumers of the path.
-    pub path: Rc<str>,
+/// Maximum number of paths in one feed.
+pub(super) const PATHS_MAX: usize = 64;
+/// Interval at which the feed mark is repeated, for members that have joined or lost their data since.
+const MARK_EVERY_MS: u64 = 60_000;
+
+/// The nodes that a consumer follows.
+pub(super) struct FeedPaths {
+    /// The common ancestor of the paths. Shared by all consumers that are listed under it.
+    top: Rc<str>,
+    /// Sorted. Empty if `top` is the only path.
+    several: Box<[Box<str>]>,
     pub is_recursive: bool,
+}
+
+impl FeedPaths {
+    /// Drops the paths that others include.
+    pub fn new(requested: &[&str], is_recursive: bool) -> FeedPaths {
+        let is_included = |path: &str| is_recursive && requested.iter().any(|other| *other != path && path::is_within(path, other));
+        let mut paths: Vec<&str> = requested.iter().copied().filter(|path| !is_included(path)).collect();
+        paths.sort_unstable();
+        paths.dedup();
+        let is_common = |top: &&str| paths.iter().all(|path| path::is_within(path, top));
+        let top = std::iter::successors(Some(paths[0]), |at| path::parent(at)).find(is_common).expect("the root is above every path");
+        FeedPaths {
+            top: top.into(),
+            several: paths.iter().filter(|_| paths.len() > 1).map(|path| Box::from(*path)).collect(),
+            is_recursive,
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
+        self.several.iter().map(|path| &**path).chain(self.several.is_empty().then_some(&*self.top))
+    }
+
+    /// Returns the path through which the consumer follows a node.
+    pub fn above(&self, changed: &str) -> Option<&str> {
+        self.iter().find(|path| if self.is_recursive { path::is_within(changed, path) } else { changed == *path })
+    }
+
+    /// Returns the list of `top` that the consumer joins when it is idle.
+    fn idle_list(&self) -> usize {
+        usize::from(self.is_recursive || !self.several.is_empty())
+    }
+}
+
+/// When the ensemble last logged a feed mark, as far as this shard knows.
+#[derive(Default)]
+pub(super) struct FeedMarks {
+    last_ms: Option<u64>,
+    has_changes_since: bool,
+}
+
+impl FeedMarks {
+    pub fn on_batch(&mut self, batch: &ChangeBatch, now_ms: u64) {
+        if batch.has_feed_mark {
+            self.on_mark(now_ms);
+        }
+        self.has_changes_since |= !batch.changes.is_empty();
+    }
+
+    pub fn on_mark(&mut self, now_ms: u64) {
+        *self = FeedMarks { last_ms: Some(now_ms), has_changes_since: false };
+    }
+
+    /// Whether a feed that starts now logs a mark.
+    pub fn is_stale(&self, now_ms: u64) -> bool {
+        self.last_ms.is_none_or(|last_ms| now_ms >= last_ms + MARK_EVERY_MS)
+    }
+
+    /// Whether a running feed does. An idle ensemble stays idle.
+    pub fn is_due(&self, now_ms: u64) -> bool {
+        self.has_changes_since && self.is_stale(now_ms)
+    }
+}
+
+pub(super) struct Consumer {
+    pub paths: FeedPaths,
+    pub filter: FeedFilter,
     pub cursor: ChangeCursor,
     /// The rest of the snapshot, which precedes the cursor.
     pub snapshot: Option<SubtreeWalk>,
@@ -35,10 +109,6 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub fn follows(&self, changed: &str) -> bool {
-        if self.is_recursive { path::is_within(changed, &self.path) } else { *changed == *self.path }
-    }
-
     pub fn is_progress_due(&self, zxid: Zxid, now_ms: u64) -> bool {
         self.reported.is_none_or(|reported| reported != zxid && now_ms >= self.sent_ms + self.progress_ms)
     }
@@ -48,7 +118,7 @@ impl Consumer {
 #[derive(Default)]
 struct PathConsumers {
     count: usize,
-    /// The idle ones, indexed by whether they are recursive.
+    /// The idle ones that follow only this node, and the others.
     idle: [Vec<ConnId>; 2],
 }
 
@@ -59,6 +129,7 @@ pub(super) struct Consumers {
     by_path: BTreeMap<Rc<str>, PathConsumers>,
     idle_count: usize,
     changes_sent: u64,
+    pub marks: FeedMarks,
 }
 
 fn find(by_conn: &mut [Option<Box<(ConnId, Consumer)>>], id: ConnId) -> Option<&mut Consumer> {
@@ -91,8 +162,8 @@ impl Consumers {
 
     /// Adds a consumer that is not idle to a connection that has none.
     pub fn insert(&mut self, id: ConnId, mut consumer: Consumer) {
-        let of_path = self.by_path.entry(consumer.path);
-        consumer.path = of_path.key().clone();
+        let of_path = self.by_path.entry(consumer.paths.top);
+        consumer.paths.top = of_path.key().clone();
         of_path.or_default().count += 1;
         self.by_conn.resize_with(self.by_conn.len().max(id.slot() + 1), || None);
         assert!(self.by_conn[id.slot()].replace(Box::new((id, consumer))).is_none(), "a connection has one feed");
@@ -102,14 +173,14 @@ impl Consumers {
     pub fn remove(&mut self, id: ConnId) -> bool {
         let Some(entry) = self.by_conn.get_mut(id.slot()).and_then(|entry| entry.take_if(|entry| entry.0 == id)) else { return false };
         let (_, consumer) = *entry;
-        let of_path = self.by_path.get_mut(&consumer.path).expect("every consumer is counted");
+        let of_path = self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted");
         if consumer.is_idle {
-            of_path.idle[usize::from(consumer.is_recursive)].retain(|idle| *idle != id);
+            of_path.idle[consumer.paths.idle_list()].retain(|idle| *idle != id);
             self.idle_count -= 1;
         }
         of_path.count -= 1;
         if of_path.count == 0 {
-            self.by_path.remove(&consumer.path);
+            self.by_path.remove(&consumer.paths.top);
         }
         true
     }
@@ -119,7 +190,7 @@ impl Consumers {
         let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle) else { return };
         consumer.is_idle = true;
         self.idle_count += 1;
-        self.by_path.get_mut(&consumer.path).expect("every consumer is counted").idle[usize::from(consumer.is_recursive)].push(id);
+        self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted").idle[consumer.paths.idle_list()].push(id);
     }
 
     /// Wakes the idle consumers that a batch may concern. `start`: the position before it. `batch` is `None` if it was not recorded.

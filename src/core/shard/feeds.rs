@@ -1,22 +1,22 @@
 //! Serves the change feed: starts and ends feeds, and builds their messages.
 //!
-//! A consumer sees a change if it may read the node under the ACL that the node had at that change.
+//! `feed::access` states what a consumer may see.
 
 use super::Shard;
 use super::client_limit::ClientLimit;
-use super::conn::{ClientConn, split_header};
-use super::consumers::{Consumer, PATH_BYTES_MAX};
+use super::conn::{ClientConn, ConnPhase, split_header};
+use super::consumers::{Consumer, FeedPaths, PATH_BYTES_MAX, PATHS_MAX};
 use super::readers::{Reader, ReaderWait};
 use super::reads::WatchLimit;
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::feed::{ArchiveRead, ChangeCursor, ChangeHistory, ScanOutcome, SubtreeWalk};
-use crate::tree::path;
+use crate::feed::{ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, RecordedChange, ScanOutcome, SubtreeWalk};
+use crate::tree::{TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
-    ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedParams, FeedPosition, FeedRequest, FeedStart,
+    ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedRequest, FeedSelection, FeedStart,
 };
 use falconer_wire::record::Acl;
 use falconer_wire::request::Request;
@@ -32,47 +32,72 @@ const SNAPSHOT_NODES_MAX: u64 = 1000;
 const CHANGE_BYTES: usize = 77;
 
 impl Shard {
+    /// Makes every member record changes before a feed starts. Returns false if the feed is disabled.
+    #[cold]
+    pub(super) fn prepare_feed(&mut self, conn: &mut ClientConn) -> bool {
+        let is_enabled = self.history.hub().is_enabled();
+        if is_enabled {
+            self.history.hub().activate();
+            if self.consumers.marks.is_stale(self.now_ms) && !conn.is_read_only() {
+                self.submits.push_feed_mark(conn);
+            }
+        }
+        is_enabled
+    }
+
     /// Serves a feed request. A start has waited for a barrier, so this server has every position that any server has reported.
     #[cold]
     pub(super) fn serve_feed_request(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Identities, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
-        let request = FeedRequest::decode(op, body).map_err(|_| Code::MARSHALLING_ERROR).and_then(|request| match request {
-            FeedRequest::Start(params) => self.admit_feed(conn, params.path, ids).map(|()| request),
-            _ => Ok(request),
-        });
-        response::reply(&mut conn.output, xid, self.state.applied(), request.err().unwrap_or(Code::OK));
+        let start = if !self.history.hub().is_enabled() {
+            Err(Code::UNIMPLEMENTED)
+        } else if FeedSelection::has_opcode(op) {
+            let selection = FeedSelection::decode(op, body).map_err(|_| Code::MARSHALLING_ERROR);
+            selection.and_then(|selection| Ok(Some((self.admit_feed(conn, &selection, ids)?, selection))))
+        } else {
+            FeedRequest::decode(op, body)
+                .map_err(|_| Code::MARSHALLING_ERROR)
+                .map(|request| self.control_feed(conn.id, request))
+                .map(|()| None)
+        };
+        response::reply(&mut conn.output, xid, self.state.applied(), start.as_ref().err().copied().unwrap_or(Code::OK));
         self.metrics.on_response(conn, xid, op, self.applied, at_us);
-        match request {
-            Ok(FeedRequest::Start(params)) => self.start_feed(conn, params),
-            Ok(FeedRequest::Credit { bytes }) => {
-                if let Some(consumer) = self.consumers.get_mut(conn.id) {
-                    consumer.credit_bytes = consumer.credit_bytes.saturating_add(bytes.into());
-                    self.readers.wake(Reader::Feed(conn.id));
-                }
-            }
-            Ok(FeedRequest::Stop) => self.end_feed(conn.id),
-            Err(_) => {}
+        if let Ok(Some((paths, selection))) = start {
+            self.start_feed(conn, paths, selection);
         }
     }
 
-    /// Checks the path, its ACL and the watch limits.
-    fn admit_feed(&mut self, conn: &ClientConn, top: &str, ids: &Identities) -> Result<(), Code> {
-        if top.len() > PATH_BYTES_MAX || !path::validate(top) {
+    fn control_feed(&mut self, id: ConnId, request: FeedRequest<'_>) {
+        match (request, self.consumers.get_mut(id)) {
+            (FeedRequest::Credit { bytes }, Some(consumer)) => {
+                consumer.credit_bytes = consumer.credit_bytes.saturating_add(bytes.into());
+                self.readers.wake(Reader::Feed(id));
+            }
+            (FeedRequest::Stop, _) => self.end_feed(id),
+            _ => {}
+        }
+    }
+
+    /// Checks the paths, their ACLs and the watch limits.
+    fn admit_feed(&mut self, conn: &ClientConn, selection: &FeedSelection<'_>, ids: &Identities) -> Result<FeedPaths, Code> {
+        let tops = [&[selection.params.path], &selection.more_paths[..]].concat();
+        let is_too_large = tops.len() > PATHS_MAX || tops.iter().map(|top| top.len()).sum::<usize>() > PATH_BYTES_MAX;
+        if is_too_large || !tops.iter().all(|top| path::validate(top)) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let reads = self.read_context(conn, ids);
-        let is_denied = matches!(reads.readable(top), Err(Code::NO_AUTH));
-        if let Some(WatchLimit { most, what }) = reads.too_many_watches(&Request::AddWatch { path: top.into(), mode: 0 }) {
+        let denied = tops.iter().find(|top| matches!(reads.readable(top), Err(Code::NO_AUTH)));
+        if let Some(WatchLimit { most, what }) = reads.too_many_watches(&Request::AddWatch { path: tops[0].into(), mode: 0 }) {
             self.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("feed rejected: limit of {most} {what} reached"));
             return Err(Code::SYSTEM_ERROR);
         }
-        if is_denied && self.audit.is_enabled() {
+        if let Some(top) = denied.filter(|_| self.audit.is_enabled()) {
             self.audit.on_denied_read(conn, "feed", top);
         }
-        if is_denied { Err(Code::NO_AUTH) } else { Ok(()) }
+        if denied.is_some() { Err(Code::NO_AUTH) } else { Ok(FeedPaths::new(&tops, selection.params.recursive)) }
     }
 
-    fn start_feed(&mut self, conn: &mut ClientConn, params: FeedParams<'_>) {
+    fn start_feed(&mut self, conn: &mut ClientConn, paths: FeedPaths, FeedSelection { params, filter, .. }: FeedSelection<'_>) {
         self.end_feed(conn.id);
         let now = self.history.position_of_view(self.state.applied());
         let cursor = match params.start {
@@ -87,10 +112,10 @@ impl Shard {
             return self.fail_feed(conn, error);
         }
         let consumer = Consumer {
-            path: params.path.into(),
-            is_recursive: params.recursive,
+            snapshot: (params.start == FeedStart::Snapshot).then(|| SubtreeWalk::new(self.state.clone(), paths.iter(), params.recursive)),
+            paths,
+            filter,
             cursor,
-            snapshot: (params.start == FeedStart::Snapshot).then(|| SubtreeWalk::new(self.state.clone(), params.path, params.recursive)),
             credit_bytes: if params.credit_bytes == 0 { i64::MAX } else { params.credit_bytes.into() },
             progress_ms: if params.progress_ms == 0 { PROGRESS_DEFAULT_MS } else { params.progress_ms.into() },
             reported: None,
@@ -117,8 +142,16 @@ impl Shard {
         self.end_feed(conn.id);
     }
 
-    /// Schedules due progress markers, and ends stalled snapshots.
+    /// Repeats the feed mark, schedules due progress markers, and ends stalled snapshots.
     pub(super) fn tick_consumers(&mut self) {
+        let may_submit = |id: &ConnId| self.conns.get(*id).is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only());
+        if self.consumers.marks.is_due(self.now_ms)
+            && !self.submits.is_full()
+            && let Some(id) = { self.consumers.iter().map(|(id, _)| id).find(may_submit) }
+        {
+            self.consumers.marks.on_mark(self.now_ms);
+            self.with_conn(id, |shard, conn| shard.submits.push_feed_mark(conn));
+        }
         let (tip, mut stalled) = (self.history.tip().zxid, Vec::new());
         for (id, consumer) in self.consumers.iter() {
             if consumer.is_idle && consumer.is_progress_due(tip, self.now_ms) {
@@ -136,7 +169,7 @@ impl Shard {
             return ReaderWait::Nothing;
         };
         let (room, acl_cache) = (room.min(consumer.credit_bytes as usize), AclResultCache::default());
-        let may_read = |acl: Option<&[Acl]>| acl.is_none_or(|acl| acl_cache.permits(&self.config.auth, acl, perm::READ, &conn.ids));
+        let may_read = |acl: &[Acl]| acl_cache.permits(&self.config.auth, acl, perm::READ, &conn.ids);
         let message = &mut self.readers.scratch;
         let (outcome, changes) = if consumer.snapshot.is_some() {
             (ScanOutcome::Paused, encode_snapshot(consumer, &may_read, room, message, work))
@@ -144,7 +177,7 @@ impl Shard {
             if consumer.is_idle {
                 consumer.cursor = ChangeCursor::at(self.history.tip());
             }
-            encode_changes(consumer, &self.history, &may_read, (room, self.now_ms), message, work)
+            encode_changes(consumer, &self.history, (&self.state, &may_read), (room, self.now_ms), message, work)
         };
         *work += message.len() as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         if !message.is_empty() {
@@ -157,11 +190,11 @@ impl Shard {
             conn.add_event(message);
             self.metrics.stats.sent_besides += 1;
         }
-        let after = consumer.cursor.position.zxid;
+        let (after, is_resuming) = (consumer.cursor.position.zxid, consumer.cursor.is_exact());
         self.consumers.count_changes_sent(changes);
         match outcome {
             ScanOutcome::Paused => return ReaderWait::Turn,
-            ScanOutcome::Missing => return ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
+            ScanOutcome::Missing => return ReaderWait::Archive(ArchiveRead { after, is_resuming, watermark_of: None }),
             ScanOutcome::CaughtUp => self.consumers.set_idle(conn.id),
             ScanOutcome::Failed(error) => self.fail_feed(conn, error),
         }
@@ -169,20 +202,19 @@ impl Shard {
     }
 }
 
-/// Decides whether the consumer may read a node with this ACL. `None` is the open ACL.
-trait ReadCheck: Fn(Option<&[Acl]>) -> bool {}
-
-impl<F: Fn(Option<&[Acl]>) -> bool> ReadCheck for F {}
+/// Decides whether the consumer may read a node with this ACL.
+type ReadCheck<'a> = &'a dyn Fn(&[Acl]) -> bool;
 
 /// Appends the next snapshot message, and after the last node the marker that ends the snapshot. Returns the number of nodes.
-fn encode_snapshot(consumer: &mut Consumer, may_read: &impl ReadCheck, room: usize, out: &mut Vec<u8>, work: &mut u64) -> u64 {
+fn encode_snapshot(consumer: &mut Consumer, may_read: ReadCheck<'_>, room: usize, out: &mut Vec<u8>, work: &mut u64) -> u64 {
+    let omits_data = consumer.filter.omits_data;
     let (walk, position) = (consumer.snapshot.as_mut().expect("checked by the caller"), consumer.cursor.position);
     let (view, mut paths, mut bytes, mut visited) = (walk.view().clone(), Vec::new(), 0, 0);
     while bytes < room
         && visited < SNAPSHOT_NODES_MAX
         && let Some(step) = walk.step(|node| {
-            bytes += CHANGE_BYTES + node.data_bytes();
-            may_read(Some(view.acl(node.acl_id())))
+            bytes += CHANGE_BYTES + if omits_data { 0 } else { node.data_bytes() };
+            may_read(view.acl(node.acl_id()))
         })
     {
         visited += 1;
@@ -196,36 +228,60 @@ fn encode_snapshot(consumer: &mut Consumer, may_read: &impl ReadCheck, room: usi
     } else if !paths.is_empty() {
         let nodes = paths.iter().map(|path| {
             let node = view.find(path).expect("the walk names only existing nodes");
-            FeedChange { kind: FeedChangeKind::Existing, path, data: node.data(), stat: Some(node.stat()) }
+            FeedChange { kind: FeedChangeKind::Existing, path, data: node.data().filter(|_| !omits_data), stat: Some(node.stat()) }
         });
         FeedMessage::Snapshot { zxid: position.zxid, nodes: nodes.collect() }.encode_frame(out);
     }
     paths.len() as u64
 }
 
+/// Returns the kind as which the consumer receives a change, if it does, and whether it may see the node's data.
+fn seen_as(consumer: &Consumer, batch: &ChangeBatch, change: &RecordedChange, access: &ChangeAccess<'_>) -> Option<(FeedChangeKind, bool)> {
+    let changed = batch.path(change);
+    let top = consumer.paths.above(changed)?;
+    let kind = match change.kind {
+        kind if access.could_read(batch, change.acl) => kind,
+        FeedChangeKind::AclChanged if access.could_read(batch, change.other_acl) => FeedChangeKind::Revoked,
+        _ => return None,
+    };
+    if !consumer.filter.selects(kind) || !access.can_list(changed, change, |path| path.len() == top.len()) {
+        return None;
+    }
+    let is_readable = kind != FeedChangeKind::Revoked && access.can_read(changed, change);
+    (is_readable || matches!(kind, FeedChangeKind::Deleted | FeedChangeKind::Revoked)).then_some((kind, is_readable))
+}
+
 /// Appends the next changes, or a progress marker if one is due, or nothing. Also returns the number of changes.
 fn encode_changes(
     consumer: &mut Consumer,
     history: &ChangeHistory,
-    may_read: &impl ReadCheck,
+    permissions: (&TreeView, ReadCheck<'_>),
     (room, now_ms): (usize, u64),
     out: &mut Vec<u8>,
     work: &mut u64,
 ) -> (ScanOutcome, u64) {
     let (mut encoder, mut cursor, mut count, mut bytes) = (ChangesEncoder::begin(out), consumer.cursor, 0, 0);
-    let (outcome, scanned) = history.scan(&mut cursor, |batch, group| {
+    let (outcome, scanned) = history.scan(&mut cursor, permissions, |batch, group, access| {
         let position = FeedPosition { zxid: group[0].zxid, ..batch.end };
-        for change in group.iter().filter(|change| consumer.follows(batch.path(change))) {
-            let is_readable = |index| may_read(batch.acl(index).map(|acl| &**acl));
-            if is_readable(change.acl) {
-                encoder.add_change(position, change.time_ms).extend_from_slice(batch.encoded(change));
-            } else if change.kind == FeedChangeKind::AclChanged && is_readable(change.other_acl) {
-                let revoked = FeedChange { kind: FeedChangeKind::Revoked, path: batch.path(change), data: None, stat: None };
-                revoked.encode(encoder.add_change(position, change.time_ms));
-            } else {
-                continue;
+        for change in group {
+            let Some((kind, is_readable)) = seen_as(consumer, batch, change, access) else { continue };
+            let mut add = |sent: FeedChange<'_>| {
+                let sent = FeedChange { data: sent.data.filter(|_| !consumer.filter.omits_data), ..sent };
+                sent.encode(encoder.add_change(position, change.time_ms));
+                bytes += CHANGE_BYTES + sent.path.len() + sent.data.map_or(0, <[u8]>::len);
+            };
+            if consumer.filter.with_previous && is_readable {
+                batch.previous(change).into_iter().for_each(&mut add);
             }
-            (count, bytes) = (count + 1, bytes + batch.encoded(change).len());
+            if kind == FeedChangeKind::Revoked {
+                add(FeedChange { kind, path: batch.path(change), data: None, stat: None });
+            } else if consumer.filter.omits_data {
+                add(batch.decoded(change));
+            } else {
+                encoder.add_change(position, change.time_ms).extend_from_slice(batch.encoded(change));
+                bytes += batch.encoded(change).len();
+            }
+            count += 1;
         }
         bytes < room
     });

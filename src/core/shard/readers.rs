@@ -152,8 +152,11 @@ impl Shard {
         if !self.consumers.is_empty() {
             self.consumers.on_batch(changes.map(Arc::as_ref), self.history.previous_tip(), &mut self.readers);
         }
-        if let Some(changes) = changes.filter(|_| self.replays_watches()) {
-            self.replays.on_batch(changes, &self.sessions);
+        if let Some(changes) = changes {
+            self.consumers.marks.on_batch(changes, self.now_ms);
+            if self.replays_watches() {
+                self.replays.on_batch(changes, &self.sessions);
+            }
         }
     }
 
@@ -219,10 +222,8 @@ impl Shard {
         }
         std::mem::take(delayed).into_iter().for_each(|reader| ready.insert(reader));
         if !self.consumers.is_empty() {
-            self.history.keep_buffering(self.now_ms);
             self.tick_consumers();
         }
-        self.history.stop_buffering_if_due(self.now_ms);
         self.tick_replays();
     }
 

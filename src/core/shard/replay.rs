@@ -2,6 +2,7 @@
 //!
 //! The connection executes nothing, not even its setWatches2, until the replay has reached the shard's last transaction. The watches are
 //! set at that moment, so replayed and live events form one sequence, and no response lets the client's last zxid pass a missing event.
+//! Only pings are answered meanwhile, with the client's own zxid. `feed::access` states which events the client may see.
 //!
 //! A replay starts at the client's last zxid or at its session's watermark (`feed::watermarks`), whichever is later. The protocol has no
 //! acknowledgement for events. A client counts as having received them if it still sends requests [`CONFIRM_TIMEOUTS`] session timeouts
@@ -14,13 +15,16 @@ use super::readers::{Reader, ReaderQueue, ReaderWait};
 use super::scheduler::WaitReason;
 use super::session_table::SessionTable;
 use crate::acl::identities::AclResultCache;
+use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::feed::{ArchiveRead, ChangeBatch, ChangeCursor, ScanOutcome, Watermarks};
 use crate::tree::path;
 use crate::watch::{PendingWatchEvent, WatchKind, WatchSearch, Watches};
+use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedChangeKind, FeedError};
-use falconer_wire::record::event;
+use falconer_wire::jute::JuteReader;
+use falconer_wire::record::{Acl, event};
 use falconer_wire::request::{Request, WatchList, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
@@ -39,10 +43,12 @@ pub(super) enum ReplayPhase {
 }
 
 struct Replay {
-    /// The request's persistent watches, as a list and as a table for matching.
+    /// The request's persistent watches, as a sorted list and as a table for matching.
     paths: Vec<(Box<str>, WatchKind)>,
     watches: Watches,
     cursor: ChangeCursor,
+    /// The client's last zxid.
+    seen: Zxid,
     /// The archive is to be asked for the session's watermark first.
     needs_watermark: bool,
     error: Option<FeedError>,
@@ -173,7 +179,8 @@ impl Shard {
             WatchList::PersistentRecursive => Some((Box::from(path), WatchKind::PersistentRecursive)),
             WatchList::Data | WatchList::Exist | WatchList::Child => None,
         });
-        let (paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) = (persistent.collect(), Watches::new(self.config.hash_key));
+        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) = (persistent.collect(), Watches::new(self.config.hash_key));
+        paths.sort_by(|(one, _), (other, _)| one.cmp(other));
         paths.iter().for_each(|(path, kind)| watches.add(path, conn.id, *kind));
         self.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
         let watermark = self.replays.watermarks.get(conn.session);
@@ -181,7 +188,10 @@ impl Shard {
         let seen = if set.relative_zxid > 0 { Zxid::from(set.relative_zxid) } else { self.state.applied() };
         let after = seen.max(watermark.unwrap_or_default());
         let needs_watermark = watermark.is_none() && !self.history.covers(after);
-        self.replays.running.insert(conn.id, Replay { paths, watches, cursor: ChangeCursor::after(after), needs_watermark, error: None });
+        self.replays.running.insert(
+            conn.id,
+            Replay { paths, watches, cursor: ChangeCursor::after(after), seen: set.relative_zxid.into(), needs_watermark, error: None },
+        );
         self.readers.wake(Reader::Replay(conn.id));
         conn.replay = ReplayPhase::Running;
         Err(WaitReason::Replay)
@@ -191,8 +201,8 @@ impl Shard {
     pub(super) fn run_replay(&mut self, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
         // The client has taken output, and its pings are queued behind the setWatches2.
         self.sessions.touch(conn, self.now_ms);
-        let Shard { replays, history, readers, config, metrics, audit, .. } = self;
-        let Some(Replay { watches, cursor, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
+        let Shard { replays, history, readers, config, metrics, audit, state, .. } = self;
+        let Some(Replay { paths, watches, cursor, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
             return ReaderWait::Nothing;
         };
         if let Some(error) = *error {
@@ -202,10 +212,12 @@ impl Shard {
             return self.finish_replay(conn, None);
         }
         if *needs_watermark {
-            return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, watermark_of: Some(conn.session) });
+            return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, is_resuming: false, watermark_of: Some(conn.session) });
         }
         let (frame, acl_cache, mut fired, mut bytes) = (&mut readers.scratch, AclResultCache::default(), Vec::new(), 0);
-        let (outcome, scanned) = history.scan(cursor, |batch, group| {
+        let ids = conn.ids.clone();
+        let may_read = |acl: &[Acl]| acl_cache.permits(&config.auth, acl, perm::READ, &ids);
+        let (outcome, scanned) = history.scan(cursor, (state, &may_read), |batch, group, access| {
             for change in group {
                 let (changed, kind) = match change.kind {
                     FeedChangeKind::Created => (batch.path(change), event::NODE_CREATED),
@@ -219,7 +231,15 @@ impl Shard {
                     let audience = watches.audience(kind, path, WatchSearch::Complete);
                     *work += (1 + audience.lookups) * cost::LOOKUP;
                     watches.fire(&audience, &mut fired);
-                    if fired.pop().is_some() {
+                    let is_watched = |at: &str| {
+                        let mut from = paths[paths.partition_point(|(watched, _)| **watched < *at)..].iter();
+                        let covers = |watch: &WatchKind| at.len() == path.len() || *watch == WatchKind::PersistentRecursive;
+                        from.by_ref().take_while(|(watched, _)| **watched == *at).any(|(_, watch)| covers(watch))
+                    };
+                    if fired.pop().is_some()
+                        && (kind == event::NODE_DELETED || access.can_read(path, change))
+                        && access.can_list(path, change, is_watched)
+                    {
                         frame.clear();
                         response::watch_event(frame, change.zxid, kind, path);
                         let event = PendingWatchEvent { kind, frame, path_bytes: path.len() as u32, acl: batch.acl(acl) };
@@ -233,7 +253,9 @@ impl Shard {
         *work += scanned + bytes as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         match outcome {
             ScanOutcome::Paused => ReaderWait::Turn,
-            ScanOutcome::Missing => ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, watermark_of: None }),
+            ScanOutcome::Missing => {
+                ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, is_resuming: false, watermark_of: None })
+            }
             ScanOutcome::CaughtUp => self.finish_replay(conn, None),
             ScanOutcome::Failed(error) => self.finish_replay(conn, Some(error)),
         }
@@ -280,8 +302,28 @@ impl Shard {
         }
     }
 
-    /// Advances the confirmation of every watcher, and submits the delivery marks that are due.
+    /// Answers the pings that wait behind a replay, and removes them from the input.
+    fn answer_pings(&mut self, conn: &mut ClientConn, seen: Zxid) {
+        let (input, mut kept) = (std::mem::take(&mut conn.input), 0);
+        let (bytes, mut frames) = (input.waiting(), JuteReader::new(input.waiting()));
+        while let Ok(Some(frame)) = frames.buffer() {
+            if let Some((xid, opcode::PING, _)) = split_header(frame) {
+                let end = bytes.len() - frames.rest().len();
+                conn.input.add(&bytes[kept..end - 4 - frame.len()]);
+                kept = end;
+                self.actions.attach_output(conn);
+                response::reply(&mut conn.output, xid, seen, Code::OK);
+                self.metrics.on_response(conn, xid, opcode::PING, seen, self.now_us);
+            }
+        }
+        if kept == 0 { conn.input = input } else { conn.input.add(&bytes[kept..]) }
+    }
+
+    /// Answers waiting pings, advances the confirmation of every watcher, and submits the delivery marks that are due.
     pub(super) fn tick_replays(&mut self) {
+        // A client that does not take its output would not read the responses either.
+        let waiting: Vec<_> = self.replays.waiting_conns(&self.readers).map(|id| (id, self.replays.running[&id].seen)).collect();
+        waiting.into_iter().for_each(|(id, seen)| self.with_conn(id, |shard, conn| shard.answer_pings(conn, seen)));
         let Shard { replays, conns, delivery, state, submits, now_ms, .. } = self;
         for (id, confirmation) in &mut replays.watchers {
             let Some(conn) = conns.get_mut(*id).filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only()) else { continue };

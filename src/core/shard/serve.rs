@@ -13,7 +13,7 @@ use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
 use falconer_wire::code::Code;
-use falconer_wire::feed::{self, FeedRequest};
+use falconer_wire::feed::{self, FeedSelection};
 use falconer_wire::limits::TURN_WORK_MAX;
 use falconer_wire::request::{Request, opcode};
 use falconer_wire::response;
@@ -32,10 +32,6 @@ impl Shard {
                 self.admit_read(conn, op, frame).inspect(|()| conn.replay = ReplayPhase::NotStarted)
             }
             opcode::ADD_WATCH if self.replays_watches() => self.admit_read(conn, op, frame).inspect(|()| self.replays.add_watcher(conn.id)),
-            feed::opcode::FEED => {
-                self.history.keep_buffering(self.now_ms);
-                self.admit_read(conn, op, frame)
-            }
             _ => self.admit_read(conn, op, frame),
         }
     }
@@ -49,7 +45,8 @@ impl Shard {
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged write. Reads received in one loop
         // iteration share a barrier, because the pipeline sees it only after all of them have arrived.
-        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || op == feed::opcode::FEED;
+        let starts_feed = FeedSelection::has_opcode(op) && self.prepare_feed(conn);
+        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || starts_feed;
         if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.iteration {
             conn.barrier_turn = self.iteration;
             self.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
@@ -129,7 +126,7 @@ impl Shard {
 
     fn serve_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Rc<Identities>, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("a held frame has its header") };
-        if FeedRequest::has_opcode(op) {
+        if (feed::opcode::FEED..=feed::opcode::FEED_SELECT).contains(&op) {
             return self.serve_feed_request(conn, frame, ids, at_us);
         }
         let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.audit.is_enabled()));

@@ -100,6 +100,16 @@ impl SubmitQueue {
         self.push_numbered(conn, Origin::NO_REQUEST, opcode::MULTI, &no_operations);
     }
 
+    /// Queues a feed mark: see `feed`.
+    pub fn push_feed_mark(&mut self, conn: &mut ClientConn) {
+        let mut check_root = Vec::new();
+        response::multi_header(&mut check_root, opcode::CHECK, false, -1);
+        falconer_wire::jute::write_string(&mut check_root, "/");
+        falconer_wire::jute::write_i32(&mut check_root, -1);
+        response::multi_end(&mut check_root);
+        self.push_numbered(conn, Origin::NO_REQUEST, opcode::MULTI, &check_root);
+    }
+
     #[inline]
     fn push_numbered(&mut self, conn: &mut ClientConn, sequence: u32, opcode: i32, body: &[u8]) -> usize {
         let route = self.leader_generation;

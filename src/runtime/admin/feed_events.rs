@@ -7,7 +7,7 @@ use super::web::HttpResponse;
 use crate::escape::Escaped;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use falconer_wire::feed::{FeedChange, FeedError, FeedMessage, FeedPosition, FeedStart};
+use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedStart};
 use falconer_wire::zxid::Zxid;
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ impl FeedEvents {
             FeedMessage::Error(error) => return Err(error),
             FeedMessage::Snapshot { zxid, nodes } => {
                 self.begin_snapshot(zxid);
-                self.event("snapshot_nodes", None, &json!({ "nodes": changes_json(&nodes) }));
+                self.event("snapshot_nodes", None, &json!({ "nodes": nodes.iter().map(change_json).collect::<Vec<_>>() }));
             }
             FeedMessage::Changes { position, .. } if self.snapshot != SnapshotPhase::Over => {
                 self.begin_snapshot(position.zxid);
@@ -90,12 +90,25 @@ impl FeedEvents {
     }
 }
 
+fn node_json(change: &FeedChange<'_>) -> Value {
+    json!({ "data": change.data.map(|data| BASE64_STANDARD.encode(data)), "stat": change.stat.as_ref().map(stat_json) })
+}
+
+fn change_json(change: &FeedChange<'_>) -> Value {
+    let data = change.data.map(|data| BASE64_STANDARD.encode(data));
+    json!({ "kind": change.kind.name(), "path": change.path, "data": data, "stat": change.stat.as_ref().map(stat_json) })
+}
+
+/// Renders a group, in which an `Existing` change is the previous value for the change after it.
 fn changes_json(changes: &[FeedChange<'_>]) -> Vec<Value> {
-    let change_json = |change: &FeedChange<'_>| {
-        let data = change.data.map(|data| BASE64_STANDARD.encode(data));
-        json!({ "kind": change.kind.name(), "path": change.path, "data": data, "stat": change.stat.as_ref().map(stat_json) })
+    let with_previous = |changes: &[FeedChange<'_>]| {
+        let mut change = change_json(&changes[changes.len() - 1]);
+        if let [previous, _] = changes {
+            change["previous"] = node_json(previous);
+        }
+        change
     };
-    changes.iter().map(change_json).collect()
+    changes.chunk_by(|change, _| change.kind == FeedChangeKind::Existing).map(with_previous).collect()
 }
 
 /// Returns the response for a feed that ended with `error`: 410 if its position is lost, and 503 if the consumer should retry.

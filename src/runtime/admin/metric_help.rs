@@ -91,7 +91,7 @@ pub(super) const HELP: &[(&str, &str)] = &[
     ("falconer_feed_consumers", "Number of change feed consumers."),
     ("falconer_feed_errors", "Change feeds that ended with an error, such as a position that is too old."),
     ("falconer_feed_oldest_zxid", "Every change after this zxid is available to the change feed and to watch replay."),
-    ("falconer_feed_rebuilds", "Times that a snapshot was loaded to rebuild old changes."),
+    ("falconer_feed_rebuilds", "Times that a snapshot was loaded to rebuild changes from before this server began to record."),
     ("falconer_in_flight_bytes", "Bytes sent to each follower or observer and not yet acknowledged."),
     ("falconer_io_shortages", "File operations that were delayed for lack of descriptors, memory or disk space."),
     ("falconer_log_write_p99_us", "p99 latency of durable log writes over the window, in microseconds."),

@@ -25,6 +25,11 @@ pub(super) enum SettingAccessor {
         slot: fn(&mut Config) -> &mut bool,
         get: fn(&Config) -> bool,
     },
+    /// Like `Switch`, for a value without a field of its own.
+    Flag {
+        set: fn(&mut Config, bool),
+        get: fn(&Config) -> bool,
+    },
     /// `set` returns whether the text is valid.
     Text {
         allowed: &'static str,
@@ -82,6 +87,11 @@ impl Setting {
                 *slot(config) = on;
                 true
             }),
+            (SettingAccessor::Flag { set, .. }, RawSettingValue::Boolean(on)) => {
+                set(config, *on);
+                true
+            }
+            (SettingAccessor::Flag { set, .. }, RawSettingValue::Plain(text)) => switch(text).map(|on| set(config, on)).is_some(),
             (
                 SettingAccessor::Text { set, .. } | SettingAccessor::Secret { set, .. },
                 RawSettingValue::Plain(text) | RawSettingValue::String(text),
@@ -94,7 +104,7 @@ impl Setting {
     pub fn allowed(&self) -> String {
         match self.access {
             SettingAccessor::Number { min, max, .. } => format!("{min} to {max}"),
-            SettingAccessor::Switch { .. } => "true or false".into(),
+            SettingAccessor::Switch { .. } | SettingAccessor::Flag { .. } => "true or false".into(),
             SettingAccessor::Text { allowed, .. } | SettingAccessor::Secret { allowed, .. } => allowed.into(),
         }
     }
@@ -116,7 +126,7 @@ impl Setting {
     pub(super) fn to_toml_value(&self, config: &Config) -> Option<String> {
         match self.access {
             SettingAccessor::Number { get, .. } => Some(get(config).to_string()),
-            SettingAccessor::Switch { get, .. } => Some(get(config).to_string()),
+            SettingAccessor::Switch { get, .. } | SettingAccessor::Flag { get, .. } => Some(get(config).to_string()),
             SettingAccessor::Text { get, .. } => get(config).map(|text| toml::Value::String(text).to_string()),
             SettingAccessor::Secret { .. } => None,
         }
@@ -160,6 +170,10 @@ pub(super) const fn switch_setting(
     get: fn(&Config) -> bool,
 ) -> Setting {
     Setting { key, zoo, about, access: SettingAccessor::Switch { slot, get } }
+}
+
+pub(super) const fn flag_setting(key: &'static str, about: &'static str, set: fn(&mut Config, bool), get: fn(&Config) -> bool) -> Setting {
+    Setting { key, zoo: "", about, access: SettingAccessor::Flag { set, get } }
 }
 
 pub(super) const fn text_setting(

@@ -1,7 +1,7 @@
 //! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`]. Both file formats, flags, `--check`
 //! and the table in docs/reference/settings.md use this one list. Constraints between settings are checked in `validate`.
 
-use super::setting::{Setting, SettingAccessor, number_setting, switch_setting, text_setting};
+use super::setting::{Setting, SettingAccessor, flag_setting, number_setting, switch_setting, text_setting};
 use super::values::{parse_list, parse_path, parse_pinning, parse_placement, resolve, show_pinning, strip_file_scheme};
 use super::{Config, IoRuntime, LogFormat, Password};
 use crate::admin::fourletter::Whitelist;
@@ -592,10 +592,16 @@ pub static SETTINGS: &[Setting] = &[
         |c| &mut c.watch.replay,
         |c| c.watch.replay,
     ),
+    flag_setting(
+        "feed.enabled",
+        "Serve the change feed. If off, its requests fail with Unimplemented and `/api/feed` with 404. Watch replay is not affected.",
+        |c, on| c.feed.set_enabled(on),
+        |c| c.feed.is_enabled(),
+    ),
     number_setting(
         "feed.buffer_mb",
         "",
-        "Memory for recent changes, in MiB. Older changes are rebuilt from a snapshot and the log.",
+        "Memory for recent changes, in MiB. Older changes are read from the change files.",
         (1, 1 << 16),
         |c, n| c.feed.buffer_mb = n,
         |c| c.feed.buffer_mb,
@@ -603,14 +609,14 @@ pub static SETTINGS: &[Setting] = &[
     switch_setting(
         "feed.always_buffer",
         "",
-        "Buffer recent changes even on a server without consumers, so that a consumer can move to it without a rebuild.",
+        "Record changes even before the ensemble has had a consumer.",
         |c| &mut c.feed.always_buffer,
         |c| c.feed.always_buffer,
     ),
     number_setting(
         "feed.retention_s",
         "",
-        "Retain the log and snapshots for this many seconds of changes, within `feed.retention_mb`. 0: retain nothing extra.",
+        "Record changes and retain them for this many seconds, within `feed.retention_mb`. 0: retain up to 256 MiB.",
         (0, 366 * 86_400),
         |c, n| c.feed.retention_s = n,
         |c| c.feed.retention_s,
@@ -618,10 +624,10 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "feed.retention_mb",
         "",
-        "Size to which the log may grow for `feed.retention_s`, in MiB. The retained snapshots take additional space.",
+        "Size to which the change files may grow for `feed.retention_s`, in MiB.",
         (256, 640_000),
-        |c, n| c.feed.retention_mb = n,
-        |c| c.feed.retention_mb,
+        |c, n| c.feed.set_retention_limit_mb(n),
+        |c| c.feed.retention_limit_mb(),
     ),
     text_setting(
         "auth.required",

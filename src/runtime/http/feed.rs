@@ -7,12 +7,12 @@
 use super::guard::Call;
 use super::{Outcome, link};
 use crate::admin::feed_events::{self, FeedEvents};
-use crate::admin::web::HttpResponse;
+use crate::admin::web::{self, HttpResponse};
 use axum::response::{IntoResponse, Response};
 use falconer_client::{Incoming, SessionMachine, parse_feed_start};
 use falconer_core::tree::path;
 use falconer_wire::code::Code;
-use falconer_wire::feed::{FeedParams, FeedRequest, FeedStart};
+use falconer_wire::feed::{FeedFilter, FeedParams, FeedRequest, FeedSelection, FeedStart};
 use hyper::body::{Body, Bytes, Frame};
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -33,7 +33,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub async fn stream(call: Call) -> Outcome<Response> {
-    let (path, recursive, start) = parameters(&call).map_err(|why| HttpResponse::refusal(400, &why))?;
+    if !call.state.server.plan.is_feed_enabled {
+        return Err(HttpResponse::refusal(404, "The change feed is disabled on this server: feed.enabled is false."));
+    }
+    let paths: Vec<String> =
+        call.query().split('&').filter(|pair| pair.starts_with("path=")).map(|pair| web::parameter(pair, "path")).collect();
+    let selection = selection(&call, &paths).map_err(|why| HttpResponse::refusal(400, &why))?;
     call.state.view().await?;
     let busy = |_| HttpResponse::refusal(429, "This server has reached its limit of feed consumers over HTTP.");
     let permit = call.state.feed_consumers.clone().try_acquire_owned().map_err(busy)?;
@@ -44,13 +49,12 @@ pub async fn stream(call: Call) -> Outcome<Response> {
         session: SessionMachine::new(SESSION_MS, 0),
         epoch: Instant::now(),
         buffer: vec![0; 64 << 10],
-        events: FeedEvents::new(start),
+        events: FeedEvents::new(selection.params.start),
         used_bytes: 0,
         to,
         runtime: Handle::current(),
     };
-    let params = FeedParams { path: &path, recursive, start, credit_bytes: CREDIT_BYTES, progress_ms: 0 };
-    relay.session.send_feed(&FeedRequest::Start(params), Some(()), 0);
+    relay.session.send_feed_selection(&selection, Some(()), 0);
     let run = move || {
         let _permit = permit;
         relay.run()
@@ -69,25 +73,28 @@ pub async fn stream(call: Call) -> Outcome<Response> {
     Ok(head.into_response().map(|_| axum::body::Body::new(EventBody { first: Some(first), chunks })))
 }
 
-/// Returns the path, whether descendants are included, and the start. `Last-Event-ID` overrides `from`, because a browser reconnects to
-/// the original URL.
-fn parameters(call: &Call) -> Result<(String, bool, FeedStart), String> {
-    let path = call.parameter("path");
-    if !path::validate(&path) {
+/// Builds the request from the parameters. `Last-Event-ID` overrides `from`, because a browser reconnects to the original URL.
+fn selection<'a>(call: &Call, paths: &'a [String]) -> Result<FeedSelection<'a>, String> {
+    let Some((path, more_paths)) = paths.split_first().filter(|_| paths.iter().all(|path| path::validate(path))) else {
         return Err("The parameter path must be a valid path, such as path=/app.".into());
-    }
-    let recursive = match call.parameter("recursive").as_str() {
-        "" | "true" => true,
-        "false" => false,
-        other => return Err(format!("Invalid recursive={other}: expected true or false.")),
     };
+    let switch = |name: &str, default: bool| match call.parameter(name).as_str() {
+        "" => Ok(default),
+        text => text.parse().map_err(|_| format!("Invalid {name}={text}: expected true or false.")),
+    };
+    let mut filter = FeedFilter { kinds: 0, omits_data: !switch("data", true)?, with_previous: switch("previous", false)? };
+    for name in call.parameter("kinds").split_terminator(',') {
+        let expected = || format!("Invalid kind {name}: expected created, deleted, data_changed, acl_changed or revoked.");
+        filter.kinds |= FeedFilter::kind_bit(name).ok_or_else(expected)?;
+    }
     let last_id = call.head.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes())).filter(|id| !id.is_empty());
     let start = match (last_id, call.parameter("from")) {
         (Some(id), _) => FeedStart::Position(id.parse().map_err(|why| format!("Invalid Last-Event-ID: {why}."))?),
         (None, from) if from.is_empty() => FeedStart::Now,
         (None, from) => parse_feed_start(&from).map_err(|why| format!("Invalid from={from}: {why}."))?,
     };
-    Ok((path, recursive, start))
+    let params = FeedParams { path, recursive: switch("recursive", true)?, start, credit_bytes: CREDIT_BYTES, progress_ms: 0 };
+    Ok(FeedSelection { params, more_paths: more_paths.iter().map(String::as_str).collect(), filter })
 }
 
 fn unavailable(why: impl Display) -> HttpResponse {
@@ -97,7 +104,9 @@ fn unavailable(why: impl Display) -> HttpResponse {
 fn rejection(code: Code) -> HttpResponse {
     match code {
         Code::NO_AUTH => HttpResponse::refusal(403, "The node's ACL denies read access."),
-        Code::BAD_ARGUMENTS => HttpResponse::refusal(400, "The path is too long."),
+        Code::BAD_ARGUMENTS => {
+            HttpResponse::refusal(400, "The path is too long, or there are too many: the limits are 64 paths and 4096 bytes in total.")
+        }
         Code::SYSTEM_ERROR => HttpResponse::refusal(429, "This server has reached its limit on watches."),
         code => unavailable(code.name()),
     }

@@ -1,19 +1,21 @@
 //! Checks the change feed and watch replay against the committed history.
 //!
-//! * `K1` a consumer receives exactly the changes that it may see, in order, each transaction as one group; a snapshot is exact.
+//! * `K1` a consumer receives exactly the changes that it may see, in order, each transaction as one group; a snapshot is exact. It sees
+//!   no data that it cannot read, and no name that it cannot list, in the tree of the shard that sends the message.
 //! * `K2` no message refers to an uncommitted transaction.
-//! * `K3` a feed ends only with an error that is true, and never passes a restore or accepts a foreign position.
+//! * `K3` a feed ends only with an error that is true and final. It delivers nothing from before a restore, and accepts no foreign position.
 //! * `K4` after the faults, every consumer catches up.
-//! * `K5` a watcher's events have no gaps across reconnects, and repeat nothing from before its last response.
+//! * `K5` a watcher's events have no gaps across reconnects, and repeat nothing from before its last response. A replay omits only
+//!   the events of nodes that have been protected since, and all that still are.
 
 use super::sessions::CheckedSessionClock;
 use super::{CheckedConnId, ClientChecker, ConnKey, violated};
-use crate::model::feed::is_within;
+use crate::model::feed::{ModelFeedChange, is_within};
 use crate::model::{Ids, parent};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedGroup, FeedMessage};
 use falconer_wire::record::event;
-use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
 
 /// The owner of all consumers' sessions. It is no connection of this checker.
@@ -25,6 +27,8 @@ pub(crate) struct Interest {
     pub path: &'static str,
     pub is_recursive: bool,
     pub ids: Ids,
+    /// The last zxid that the shard of its connection has applied.
+    pub now: Zxid,
 }
 
 impl Interest {
@@ -62,6 +66,8 @@ pub(crate) struct WatchProgress {
     pub received: usize,
     /// The number of the next event on this connection, once there has been one.
     pub next: Option<usize>,
+    /// Events up to this zxid precede the connection, so they can only be replayed.
+    pub connected_at: Zxid,
 }
 
 impl ClientChecker {
@@ -90,21 +96,18 @@ impl ClientChecker {
             ArchivedOp::Error { code } if code.to_native() == Code::SESSION_EXPIRED => return,
             // A delivery mark.
             ArchivedOp::Multi(changes) if changes.is_empty() && self.model.is_open(session) => return,
+            // A feed mark, which fails if the consumer cannot read the root.
+            ArchivedOp::Multi(changes) if matches!(changes[..], [ArchivedChange::Check]) && self.model.is_open(session) => return,
+            ArchivedOp::MultiError { codes } if codes.len() == 1 && codes[0].to_native() == Code::NO_AUTH => return,
             _ => violated("E8", format_args!("no request of a consumer matches {zxid}")),
         };
         self.clocks.insert(session, CheckedSessionClock::new(CONSUMER, timeout_ms, 0, now_ms));
     }
 
-    /// Checks a message and advances `progress`. `may_be_unavailable`: the run has faults that make old history unreadable.
-    pub(crate) fn feed_message(
-        &self,
-        interest: &Interest,
-        progress: &mut FeedProgress,
-        message: &FeedMessage<'_>,
-        may_be_unavailable: bool,
-    ) {
+    /// Checks a message and advances `progress`.
+    pub(crate) fn feed_message(&self, interest: &Interest, progress: &mut FeedProgress, message: &FeedMessage<'_>) {
         match (message, *progress) {
-            (FeedMessage::Error(error), _) => self.check_feed_error(interest, *progress, *error, may_be_unavailable),
+            (FeedMessage::Error(error), _) => self.check_feed_error(interest, *progress, *error),
             (FeedMessage::Snapshot { zxid, nodes: got }, FeedProgress::Snapshot { at_least, nodes }) => {
                 let expected = self.expected_snapshot(interest, *zxid, at_least);
                 if expected.get(nodes..nodes + got.len()) != Some(got.as_slice()) {
@@ -155,11 +158,21 @@ impl ClientChecker {
         self.model.snapshot_at(zxid, interest.path, interest.is_recursive, &interest.ids)
     }
 
+    /// Returns whether a reader may, as of zxid `now`, learn a node's name and, with `needs_read`, more than that it is gone.
+    fn is_visible(&self, interest: &Interest, (path, needs_read): (&str, bool), change: &ModelFeedChange, now: Zxid) -> bool {
+        self.model.is_listed_now((interest.path, path), change, now, &interest.ids)
+            && (!needs_read || self.model.is_readable_now(path, change, now, &interest.ids))
+    }
+
     /// Returns the zxid, time and changes of each group after `after`, up to and including `until`.
     fn expected_groups(&self, interest: &Interest, after: Zxid, until: Zxid) -> Vec<(Zxid, i64, Vec<FeedChange<'_>>)> {
         let txns = self.model.changes_between(after, until).chunk_by(|one, next| one.zxid == next.zxid);
         let groups = txns.map(|txn| {
-            let seen = txn.iter().filter(|change| interest.follows(&change.path)).filter_map(|change| change.seen_by(&interest.ids));
+            let seen = txn.iter().filter(|change| interest.follows(&change.path)).filter_map(|change| {
+                change
+                    .seen_by(&interest.ids)
+                    .filter(|seen| self.is_visible(interest, (seen.path, seen.stat.is_some()), change, interest.now))
+            });
             (txn[0].zxid, txn[0].time_ms, seen.collect::<Vec<_>>())
         });
         groups.filter(|(_, _, changes)| !changes.is_empty()).collect()
@@ -167,8 +180,8 @@ impl ClientChecker {
 
     fn check_groups(&self, interest: &Interest, after: Zxid, until: Zxid, groups: &[FeedGroup<'_>]) {
         self.check_committed(until);
-        if let Some(at) = self.model.restore_after(after).filter(|at| *at <= until) {
-            violated("K3", format_args!("{interest:?} moves from {after} to {until}, past the restore at {at}"));
+        if let Some(at) = self.model.restore_after(after).filter(|at| *at <= until.max(interest.now)) {
+            violated("K3", format_args!("{interest:?} moves from {after} to {until}, despite the restore at {at}"));
         }
         let got: Vec<_> = groups.iter().map(|group| (group.position.zxid, group.time_ms, group.changes.clone())).collect();
         let expected = self.expected_groups(interest, after, until);
@@ -177,13 +190,10 @@ impl ClientChecker {
         }
     }
 
-    fn check_feed_error(&self, interest: &Interest, progress: FeedProgress, error: FeedError, may_be_unavailable: bool) {
+    fn check_feed_error(&self, interest: &Interest, progress: FeedProgress, error: FeedError) {
         let is_true = match (error, progress) {
-            (FeedError::Unavailable, _) => may_be_unavailable,
             (FeedError::TooOld { oldest }, FeedProgress::After(after) | FeedProgress::Now { at_least: after }) => after < oldest,
-            (FeedError::Restored { at }, FeedProgress::After(after)) => {
-                self.model.restore_after(after) == Some(at) && self.expected_groups(interest, after, at).is_empty()
-            }
+            (FeedError::Restored { at }, FeedProgress::After(after)) => self.model.restore_after(after) == Some(at),
             (FeedError::NotInHistory { .. } | FeedError::OtherEnsemble | FeedError::TooOld { .. }, FeedProgress::Forged) => true,
             _ => false,
         };
@@ -200,35 +210,55 @@ impl ClientChecker {
     }
 
     /// Returns the events of a persistent watch after `after`, up to and including `until`.
-    fn expected_events(&self, interest: &Interest, after: Zxid, until: Zxid) -> impl Iterator<Item = WatchEvent<'_>> {
+    fn expected_events(&self, interest: &Interest, after: Zxid, until: Zxid) -> impl Iterator<Item = (WatchEvent<'_>, &ModelFeedChange)> {
         let changes = self.model.changes_between(after, until).iter().filter(|change| change.kind != FeedChangeKind::AclChanged);
         changes.filter_map(move |change| {
             let is_child =
                 !interest.is_recursive && change.kind != FeedChangeKind::DataChanged && parent(&change.path) == Some(interest.path);
-            match is_child {
+            let event = match is_child {
                 true => change.is_parent_readable(&interest.ids).then_some((change.zxid, event::NODE_CHILDREN_CHANGED, interest.path)),
                 false if interest.follows(&change.path) => {
                     change.seen_by(&interest.ids).map(|seen| (change.zxid, seen.kind as i32, seen.path))
                 }
                 false => None,
-            }
+            };
+            event.zip(Some(change))
         })
+    }
+
+    fn is_replayed(&self, interest: &Interest, ((_, kind, path), change): (WatchEvent<'_>, &ModelFeedChange), now: Zxid) -> bool {
+        self.is_visible(interest, (path, kind != event::NODE_DELETED), change, now)
+    }
+
+    /// Returns whether a replay at some time since the event would have omitted it.
+    fn may_be_omitted(&self, interest: &Interest, event: (WatchEvent<'_>, &ModelFeedChange)) -> bool {
+        let since = self.model.changes_between(event.1.zxid.previous(), self.model.zxid());
+        since.iter().any(|later| !self.is_replayed(interest, event, later.zxid))
     }
 
     /// Checks a watcher's next event. The first one of a connection may go back to the start of any transaction that it has reached.
     pub(crate) fn watcher_event(&self, interest: &Interest, progress: &mut WatchProgress, got: WatchEvent<'_>) {
         self.check_committed(got.0);
-        let events: Vec<WatchEvent<'_>> = self.expected_events(interest, progress.since, got.0).collect();
-        let number = progress.next.unwrap_or_else(|| events.partition_point(|event| event.0 < got.0).min(progress.received));
-        if events.get(number) != Some(&got) {
-            violated("K5", format_args!("{interest:?} in state {progress:?} receives {got:?}, expected {:?}", events.get(number)));
+        let events: Vec<_> = self.expected_events(interest, progress.since, got.0).collect();
+        let mut number = progress.next.unwrap_or_else(|| events.partition_point(|(event, _)| event.0 < got.0).min(progress.received));
+        while events.get(number).is_some_and(|event| event.0 != got && self.may_be_omitted(interest, *event)) {
+            number += 1;
+        }
+        let expected = events.get(number).map(|(event, _)| *event);
+        if expected != Some(got) {
+            violated("K5", format_args!("{interest:?} in state {progress:?} receives {got:?}, expected {expected:?}"));
+        }
+        let mut candidates = events[number..].iter().filter(|event| event.0 == got);
+        if got.0 <= progress.connected_at && !candidates.any(|event| self.is_replayed(interest, *event, interest.now)) {
+            violated("K5", format_args!("{interest:?} in state {progress:?} receives {got:?}, which is protected now"));
         }
         (progress.received, progress.next) = (progress.received.max(number + 1), Some(number + 1));
     }
 
     /// Asserts that the watcher has every event up to `zxid`.
     pub(crate) fn watcher_caught_up(&self, interest: &Interest, progress: &WatchProgress, zxid: Zxid) {
-        if let Some(missing) = self.expected_events(interest, progress.since, zxid).nth(progress.received) {
+        let mut rest = self.expected_events(interest, progress.since, zxid).skip(progress.received);
+        if let Some((missing, _)) = rest.find(|event| !self.may_be_omitted(interest, *event)) {
             violated("K5", format_args!("{interest:?} in state {progress:?} never receives {missing:?}"));
         }
     }

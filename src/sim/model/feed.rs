@@ -22,10 +22,12 @@ pub(crate) struct ModelFeedChange {
     /// Set for an ACL change.
     previous_acl: Option<AclList>,
     parent_acl: AclList,
+    /// The change's index in the model's list.
+    index: usize,
 }
 
 impl ModelFeedChange {
-    /// Returns the change as a consumer with these identities sees it.
+    /// Returns the change as a consumer with these identities sees it, going by the ACL at the time alone.
     pub fn seen_by(&self, ids: &[AuthId]) -> Option<FeedChange<'_>> {
         let bare = |kind| FeedChange { kind, path: &self.path, data: None, stat: None };
         match (permits(&self.acl, ids, READ), self.kind) {
@@ -54,13 +56,27 @@ impl Model {
         let node = self.now(path).expect("the node exists when its change is recorded");
         let parent_acl = parent(path).and_then(|above| self.now(above)).unwrap_or(node).acl.clone();
         let (zxid, time_ms, data, stat, acl) = (self.zxid, self.time_ms, node.data.clone(), node.stat, node.acl.clone());
-        self.changes.push(ModelFeedChange { zxid, time_ms, kind, path: path.clone(), data, stat, acl, previous_acl, parent_acl });
+        let index = self.changes.len();
+        self.changes.push(ModelFeedChange { zxid, time_ms, kind, path: path.clone(), data, stat, acl, previous_acl, parent_acl, index });
     }
 
     /// Returns the changes after zxid `after`, up to and including `until`.
     pub(crate) fn changes_between(&self, after: Zxid, until: Zxid) -> &[ModelFeedChange] {
         let index = |zxid| self.changes.partition_point(|change| change.zxid <= zxid);
         &self.changes[index(after.min(until))..index(until)]
+    }
+
+    /// Returns whether, as of zxid `now`, the identities may read both the node at `path` and the one that was there at `change`.
+    pub(crate) fn is_readable_now(&self, path: &str, change: &ModelFeedChange, now: Zxid, ids: &[AuthId]) -> bool {
+        let mut later = self.changes[change.index..].iter().take_while(|later| later.zxid <= now);
+        let deletion = later.find(|later| later.kind == FeedChangeKind::Deleted && *later.path == *path);
+        self.at(path, now).is_none_or(|node| permits(&node.acl, ids, READ)) && deletion.is_none_or(|last| permits(&last.acl, ids, READ))
+    }
+
+    /// Returns whether the same holds for every ancestor of `path` up to `top`.
+    pub(crate) fn is_listed_now(&self, (top, path): (&str, &str), change: &ModelFeedChange, now: Zxid, ids: &[AuthId]) -> bool {
+        let mut ancestors = std::iter::successors(parent(path), |path| parent(path)).take_while(|ancestor| is_within(ancestor, top));
+        ancestors.all(|ancestor| self.is_readable_now(ancestor, change, now, ids))
     }
 
     /// Returns the first restore after `zxid`.

@@ -82,13 +82,8 @@ impl World {
         let is_there = |slot: &&mut ConsumerSlot| slot.link.as_ref().is_some_and(|link| link.place == place);
         let Some(ConsumerSlot { consumer, link: Some(link) }) = self.consumers.iter_mut().find(is_there) else { return };
         let Some(process) = self.machines[&place.0].process.as_ref().filter(|process| process.incarnation == place.1) else { return };
-        let may_be_unavailable = self
-            .plan
-            .faults
-            .iter()
-            .any(|(_, fault)| fault.damages() || matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
-        let context =
-            ConsumerContext { now_ms, may_be_unavailable, replays_failed: process.feed.stats().replays_failed - link.replays_failed };
+        let applied = process.shards[place.2].replica.state().applied();
+        let context = ConsumerContext { now_ms, applied, replays_failed: process.feed.stats().replays_failed - link.replays_failed };
         link.partial_frame.extend_from_slice(bytes);
         let mut frames = JuteReader::new(&link.partial_frame);
         let mut rest = frames.rest();

@@ -48,16 +48,22 @@ fn a_marker_is_sent_only_when_due_and_if_the_position_has_moved() {
 }
 
 #[test]
-fn changes_are_recorded_only_from_the_first_consumer_until_long_after_the_last() {
+fn a_feed_mark_is_logged_for_the_first_consumer_and_repeated_only_after_changes() {
     let mut server = SoloServer::new();
     let clients @ [consumer, writer] = [server.session(0), server.session(1)];
-    assert!(!server.pipeline.feed.is_recording());
-    request(&mut server, consumer, start("/", FeedStart::Now, 0));
-    assert_eq!(request(&mut server, consumer, FeedRequest::Stop), (Code::OK, vec![]));
     server.call(writer, &create("/a"));
-    assert!(wait(&mut server, clients, 590_000).is_empty() && server.pipeline.feed.is_recording());
-    wait(&mut server, clients, 20_000);
     assert!(!server.pipeline.feed.is_recording());
+    let mut logs = |step: &dyn Fn(&mut SoloServer)| {
+        let before = server.pipeline.tree().view().applied();
+        step(&mut server);
+        server.pipeline.tree().view().applied() > before
+    };
+    assert!(logs(&|server| drop(request(server, consumer, start("/", FeedStart::Now, 0)))));
+    assert!(!logs(&|server| drop(request(server, consumer, start("/a", FeedStart::Now, 0)))));
+    assert!(!logs(&|server| drop(wait(server, clients, 70_000))));
+    logs(&|server| _ = server.call(writer, &create("/b")));
+    assert!(logs(&|server| drop(wait(server, clients, 1000))));
+    assert!(server.pipeline.feed.is_recording());
 }
 
 #[test]

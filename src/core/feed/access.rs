@@ -1,0 +1,58 @@
+//! Decides what a reader learns of a past change. History reveals nothing that the tree protects now.
+//!
+//! * A reader gets a node's data and Stat only if it could read the node at the change and can read it now. For a deleted node, "now" is
+//!   its last ACL, and that of any node that has the path today.
+//! * It gets a node's name only if it can now read every ancestor up to the path that it asked for, as in a walk with getChildren.
+//! * A deletion or a revocation needs only the name. Every withheld change is therefore followed by one of them, for the node or for an
+//!   ancestor, which tells a cache what to drop.
+
+use super::batch::{AclIndex, ChangeBatch, RecordedChange};
+use super::deleted::DeletedAcls;
+use crate::cost;
+use crate::tree::{TreeView, path};
+use falconer_wire::record::Acl;
+use std::cell::Cell;
+
+/// One reader's permissions during one scan.
+pub(crate) struct ChangeAccess<'a> {
+    view: &'a TreeView,
+    deleted: &'a DeletedAcls,
+    permits: &'a dyn Fn(&[Acl]) -> bool,
+    work: Cell<u64>,
+}
+
+impl<'a> ChangeAccess<'a> {
+    pub(super) fn new(view: &'a TreeView, deleted: &'a DeletedAcls, permits: &'a dyn Fn(&[Acl]) -> bool) -> ChangeAccess<'a> {
+        ChangeAccess { view, deleted, permits, work: Cell::new(0) }
+    }
+
+    /// Returns whether an ACL that was recorded with a change lets the reader read.
+    pub fn could_read(&self, batch: &ChangeBatch, acl: AclIndex) -> bool {
+        batch.acl(acl).is_none_or(|acl| (self.permits)(acl))
+    }
+
+    /// Returns whether the reader can now read the node that had `path` at `change`.
+    pub fn can_read(&self, path: &str, change: &RecordedChange) -> bool {
+        if falconer_wire::mutant!(FeedIgnoresLaterAcls) {
+            return true;
+        }
+        self.work.set(self.work.get() + cost::LOOKUP + path.len() as u64);
+        self.view.find(path).is_none_or(|node| (self.permits)(self.view.acl(node.acl_id())))
+            && self.deleted.last_acl(path, change.id(), self.view.applied()).is_none_or(self.permits)
+    }
+
+    /// Returns whether the reader may learn that `path` existed at `change`. `is_requested`: whether the reader has named a path itself.
+    pub fn can_list(&self, mut path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> bool {
+        while !is_requested(path) {
+            match path::parent(path) {
+                Some(parent) if self.can_read(parent, change) => path = parent,
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    pub(super) fn work(&self) -> u64 {
+        self.work.get()
+    }
+}

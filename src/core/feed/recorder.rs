@@ -1,0 +1,226 @@
+//! Records the node changes of a batch while its transactions are applied.
+
+use super::batch::{AclIndex, ChangeBatch, NodeState};
+use crate::tree::owner::NodeOwner;
+use crate::tree::replacement::PARTS;
+use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, NodeRef, OpResult, TreeState, TreeView, path};
+use falconer_wire::batch::Batch;
+use falconer_wire::feed::FeedChangeKind;
+use falconer_wire::record::Stat;
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Previous values beyond this size per transaction are not recorded, so that deleting a subtree does not copy it. One always is.
+const PREVIOUS_BYTES_MAX: usize = 4 << 20;
+
+/// Returns whether the transaction is a feed mark or a delivery mark. Both show that the ensemble has a reader of past changes.
+pub(crate) fn is_mark(txn: &ArchivedTxn<'_>) -> bool {
+    txn.origin.sequence == Origin::NO_REQUEST && matches!(txn.op, ArchivedOp::Multi(_) | ArchivedOp::MultiError { .. })
+}
+
+/// A node as it was before the current transaction.
+struct SavedNode {
+    path: Range<usize>,
+    /// `None` beyond [`PREVIOUS_BYTES_MAX`], and `Some(None)` for null data.
+    data: Option<Option<Range<usize>>>,
+    stat: Stat,
+    /// Only for a node whose ACL the transaction sets.
+    acl: Option<AclIndex>,
+}
+
+/// The nodes that the current transaction changes or deletes.
+#[derive(Default)]
+struct SavedNodes {
+    nodes: Vec<SavedNode>,
+    paths: String,
+    data: Vec<u8>,
+}
+
+impl SavedNodes {
+    fn save(&mut self, path: &str, node: NodeRef<'_>, acl: Option<AclIndex>) {
+        let (path_start, data_start) = (self.paths.len(), self.data.len());
+        self.paths.push_str(path);
+        let data = (data_start < PREVIOUS_BYTES_MAX).then(|| {
+            self.data.extend_from_slice(node.data()?);
+            Some(data_start..self.data.len())
+        });
+        self.nodes.push(SavedNode { path: path_start..self.paths.len(), data, stat: node.stat(), acl });
+    }
+
+    fn save_subtree(&mut self, top: NodeRef<'_>) {
+        let mut pending = vec![top];
+        while let Some(node) = pending.pop() {
+            self.save(&node.path(), node, None);
+            pending.extend(node.child_nodes());
+        }
+    }
+
+    /// Call before [`SavedNodes::find`]. The sort is stable, and the first copy of a node is the most likely to have its data.
+    fn sort(&mut self) {
+        self.nodes.sort_by(|one, other| self.paths[one.path.clone()].cmp(&self.paths[other.path.clone()]));
+    }
+
+    fn find(&self, path: &str) -> Option<&SavedNode> {
+        let path_of = |node: &SavedNode| &self.paths[node.path.clone()];
+        self.nodes.get(self.nodes.partition_point(|node| path_of(node) < path)).filter(|node| path_of(node) == path)
+    }
+
+    fn state(&self, node: &SavedNode) -> Option<NodeState<'_>> {
+        Some((node.data.clone()?.map(|range| &self.data[range]), node.stat))
+    }
+}
+
+/// Builds a [`ChangeBatch`].
+pub(crate) struct ChangeRecorder {
+    batch: ChangeBatch,
+    /// The batch's ACLs by address. The batch holds them, so no address is reused.
+    acl_indexes: BTreeMap<usize, AclIndex>,
+    saved: SavedNodes,
+}
+
+impl ChangeRecorder {
+    /// `tree`: the state before the batch.
+    pub fn new(tree: &TreeView, batch: &Batch) -> ChangeRecorder {
+        ChangeRecorder {
+            batch: ChangeBatch::with_capacity(batch, tree.applied()),
+            acl_indexes: BTreeMap::new(),
+            saved: SavedNodes::default(),
+        }
+    }
+
+    /// Applies a batch that no shard needs, and returns its changes.
+    pub(super) fn apply_batch(tree: &mut TreeState, batch: &Batch) -> ChangeBatch {
+        let (mut recorder, mut applied) = (ChangeRecorder::new(tree, batch), ApplyOutput::default());
+        let mut ahead = TreeState::ahead(batch.txns());
+        for txn in batch.txns() {
+            ahead.step(tree);
+            recorder.apply(tree, txn, &mut applied);
+        }
+        tree.settle();
+        recorder.finish()
+    }
+
+    /// Applies the next transaction of the batch and records its changes. Fills `applied` with both results and paths. The caller must
+    /// publish or settle the tree after the last one.
+    pub fn apply<'t>(&mut self, tree: &mut TreeState, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>) {
+        self.before_txn(tree, txn);
+        tree.apply_unsettled(txn, applied, ApplyOptions { results: true, paths: true });
+        self.after_txn(tree, txn, applied);
+    }
+
+    fn before_txn(&mut self, tree: &TreeView, txn: &ArchivedTxn<'_>) {
+        self.saved.nodes.clear();
+        self.saved.paths.clear();
+        self.saved.data.clear();
+        for change in changes_of(txn) {
+            match change {
+                ArchivedChange::SetData { path, .. } | ArchivedChange::Delete { path, .. } => self.save(tree, path, false),
+                ArchivedChange::SetAcl { path, .. } => self.save(tree, path, true),
+                ArchivedChange::DeleteTree { path, .. } => tree.find(path).into_iter().for_each(|top| self.saved.save_subtree(top)),
+                _ => {}
+            }
+        }
+        match txn.op {
+            ArchivedOp::CloseSession => tree.for_each_ephemeral(txn.session.to_native(), |path| self.save(tree, path, false)),
+            ArchivedOp::Members { .. } => self.save(tree, path::CONFIG, false),
+            _ => {}
+        }
+        if self.saved.nodes.len() > 1 {
+            self.saved.sort();
+        }
+    }
+
+    fn save(&mut self, tree: &TreeView, path: &str, with_acl: bool) {
+        let Some(node) = tree.find(path) else { return };
+        let acl = with_acl.then(|| self.index_of(tree, node.acl_id()));
+        self.saved.save(path, node, acl);
+    }
+
+    fn after_txn(&mut self, tree: &TreeView, txn: &ArchivedTxn<'_>, applied: &ApplyOutput<'_>) {
+        let saved = std::mem::take(&mut self.saved);
+        let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
+        // A multi may change a node again, so the tree does not show the result of each change.
+        let mut written = changes_of(txn).iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
+        let (is_multi, mut rewritten) = (changes_of(txn).len() > 1, BTreeMap::<&Cow<'_, str>, NodeState<'_>>::new());
+        for change in &applied.changes {
+            let (kind, node) = match change.kind {
+                ChangeKind::Created => (FeedChangeKind::Created, written.next()),
+                // A reconfiguration sets data without being a setData.
+                ChangeKind::DataChanged => (FeedChangeKind::DataChanged, written.next().or_else(|| current(&change.path))),
+                ChangeKind::Deleted => (FeedChangeKind::Deleted, None),
+            };
+            // A backup that is staged for a restore holds the data of every node, whatever its ACL.
+            if path::is_within(&change.path, PARTS) {
+                continue;
+            }
+            let (mut previous, mut stat) = (None, None);
+            if change.kind != ChangeKind::Created {
+                let (in_txn, before) = (rewritten.get(&change.path).copied(), saved.find(&change.path));
+                previous = in_txn.or_else(|| saved.state(before?));
+                stat = in_txn.map(|(_, stat)| stat).or(before.map(|node| node.stat));
+            }
+            let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
+            self.batch.push(txn, kind, &change.path, (node, previous), acls);
+            // The Stat does not count the children that the same multi has created.
+            let is_protected =
+                |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || stat.cversion != 0 || stat.num_children > 0 || is_multi);
+            if let Some(stat) = stat.filter(|stat| change.kind == ChangeKind::Deleted && is_protected(stat)) {
+                self.batch.protected.push((self.batch.changes.len() as u32 - 1, stat.czxid.into()));
+            }
+            if let Some(node) = node.filter(|_| is_multi) {
+                rewritten.insert(&change.path, node);
+            }
+        }
+        for before in &saved.nodes {
+            if let Some(previous_acl) = before.acl
+                && let path = &saved.paths[before.path.clone()]
+                && let Some(node) = tree.find(path).filter(|_| !path::is_within(path, PARTS))
+            {
+                let acls = (self.index_of(tree, node.acl_id()), previous_acl);
+                self.batch.push(txn, FeedChangeKind::AclChanged, path, (Some((node.data(), node.stat())), None), acls);
+            }
+        }
+        self.saved = saved;
+        match &txn.op {
+            ArchivedOp::Replace => self.batch.is_restore = applied.results.first() == Some(&OpResult::Checked),
+            ArchivedOp::Multi(changes) if changes.is_empty() && is_mark(txn) => {
+                self.batch.marks.push((txn.session.to_native(), txn.zxid.to_native()));
+            }
+            _ => self.batch.has_feed_mark |= is_mark(txn),
+        }
+    }
+
+    pub fn finish(self) -> ChangeBatch {
+        self.batch
+    }
+
+    fn index_of(&mut self, tree: &TreeView, id: AclId) -> AclIndex {
+        let Some(acl) = tree.closed_acl(id) else { return AclIndex::OPEN };
+        *self.acl_indexes.entry(acl.as_ptr() as usize).or_insert_with(|| self.batch.add_acl(acl))
+    }
+}
+
+fn changes_of<'a, 't>(txn: &'a ArchivedTxn<'t>) -> &'a [ArchivedChange<'t>] {
+    match &txn.op {
+        ArchivedOp::Change(change) => std::slice::from_ref(change),
+        ArchivedOp::Multi(changes) => changes.as_slice(),
+        _ => &[],
+    }
+}
+
+/// Returns the node immediately after a successful create or setData.
+fn written_by<'a>(txn: &ArchivedTxn<'_>, change: &'a ArchivedChange<'_>, result: &OpResult) -> Option<NodeState<'a>> {
+    match (change, result) {
+        (ArchivedChange::Create { data, owner, .. }, OpResult::Created { .. }) => {
+            let (data, zxid, time_ms) = (data.as_ref().map(|data| &**data), i64::from(txn.zxid.to_native()), txn.time_ms.to_native());
+            let ephemeral_owner = if let NodeOwner::Session(id) = NodeOwner::of(owner.to_native()) { id } else { 0 };
+            let data_length = data.map_or(0, <[u8]>::len) as i32;
+            let created = Stat { czxid: zxid, mzxid: zxid, pzxid: zxid, ctime: time_ms, mtime: time_ms, ..Stat::default() };
+            Some((data, Stat { ephemeral_owner, data_length, ..created }))
+        }
+        (ArchivedChange::SetData { data, .. }, OpResult::DataSet { stat }) => Some((data.as_ref().map(|data| &**data), *stat)),
+        _ => None,
+    }
+}
