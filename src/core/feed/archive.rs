@@ -123,7 +123,7 @@ impl<D: Disk> FeedArchive<D> {
     pub fn read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
         let Some(source) = source else { return ArchiveReply(ArchiveOutcome::NotYet) };
         self.hub.skip_to(feed_position(source.cluster, source.committed));
-        let mut may_backfill = read.watermark_of.is_none();
+        let mut may_backfill = true;
         // Each step takes the lock anew and writes first, so a long search does not make the queue overflow.
         ArchiveReply(loop {
             let (indexed_after, complete_after) = (self.hub.indexed().0, self.hub.deleted().complete_after());
@@ -134,7 +134,9 @@ impl<D: Disk> FeedArchive<D> {
             if watermark.is_none() && indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
                 let start = files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
                 start.into_iter().for_each(|start| self.hub.on_indexed(start, indexed_after));
-            } else if read.watermark_of.is_some() {
+            } else if watermark.is_some()
+                || read.watermark_of.is_some() && !(may_backfill && (complete_after..oldest).contains(&read.after))
+            {
                 break ArchiveOutcome::Watermark(watermark);
             } else if read.after >= files.end().zxid.max(oldest) {
                 break ArchiveOutcome::NotYet;

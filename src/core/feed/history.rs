@@ -19,6 +19,9 @@ const SCAN_STEPS_MAX: u64 = 8192;
 /// Work for passing over one batch or change.
 const STEP_WORK: u64 = 25;
 
+/// Decides whether a reader may read a node with this ACL.
+pub(crate) type ReadCheck<'a> = &'a dyn Fn(&[Acl]) -> bool;
+
 /// The position of a reader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangeCursor {
@@ -181,7 +184,7 @@ impl ChangeHistory {
     pub fn scan(
         &self,
         cursor: &mut ChangeCursor,
-        (view, permits): (&TreeView, &dyn Fn(&[Acl]) -> bool),
+        (view, permits): (&TreeView, ReadCheck<'_>),
         mut visit: impl FnMut(&ChangeBatch, &[RecordedChange], &ChangeAccess<'_>) -> bool,
     ) -> (ScanOutcome, u64) {
         let (deleted, mut steps) = (self.hub.deleted(), 0);

@@ -27,7 +27,7 @@ pub(crate) use archive::ArchiveOutcome;
 pub use archive::{ArchiveRead, ArchiveReply, ArchiveSource, FeedArchive};
 pub(crate) use batch::{ChangeBatch, RecordedChange};
 pub use files::ChangeFileLimits;
-pub(crate) use history::{ChangeCursor, ChangeHistory, ScanOutcome};
+pub(crate) use history::{ChangeCursor, ChangeHistory, ReadCheck, ScanOutcome};
 pub use hub::{FeedConfig, FeedHub, FeedStats};
 pub(crate) use recorder::{ChangeRecorder, is_mark};
 pub(crate) use subtree::SubtreeWalk;

@@ -12,7 +12,9 @@ use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::feed::{ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, RecordedChange, ScanOutcome, SubtreeWalk};
+use crate::feed::{
+    ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck, RecordedChange, ScanOutcome, SubtreeWalk,
+};
 use crate::tree::{TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
@@ -201,9 +203,6 @@ impl Shard {
         ReaderWait::Nothing
     }
 }
-
-/// Decides whether the consumer may read a node with this ACL.
-type ReadCheck<'a> = &'a dyn Fn(&[Acl]) -> bool;
 
 /// Appends the next snapshot message, and after the last node the marker that ends the snapshot. Returns the number of nodes.
 fn encode_snapshot(consumer: &mut Consumer, may_read: ReadCheck<'_>, room: usize, out: &mut Vec<u8>, work: &mut u64) -> u64 {
