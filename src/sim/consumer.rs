@@ -194,6 +194,8 @@ impl SimConsumer {
                     self.lose_session();
                 }
             }
+            // The watch is set when its replay fails, so its events can precede a response that waits for a barrier.
+            (Role::Watcher(_), xid::NOTIFICATION) if context.replays_failed > 0 => self.lose_session(),
             (Role::Watcher(progress), xid::NOTIFICATION) => {
                 let (kind, _state, path) = (reader.i32(), reader.i32(), reader.utf8());
                 let event = (header.zxid.into(), kind.expect("an event has a type"), path.expect("an event has a path"));
