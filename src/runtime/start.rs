@@ -407,12 +407,12 @@ impl RunningServer {
         }
         tracing::info!(elapsed_ms = self.started.elapsed().as_millis() as u64, "server started");
         logging::announce(format_args!("serving clients on {}", self.listeners));
+        readiness::notify("READY=1");
         Ok(())
     }
 
     fn accept_clients(&self) -> Result<(), StartError> {
         self.listeners.open(self.backlog, &self.server.cores[..self.server.shards])?;
-        readiness::notify("READY=1");
         Ok(())
     }
 

@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import socket
 import urllib.error
 import urllib.request
 
@@ -71,6 +72,20 @@ def test_a_rolling_restart_that_trusts_the_stop_check_keeps_the_quorum(site):
             empty(server, number)
             start(site, number)
         until("all are back", lambda: get(site.servers[1], "/can-stop")[0] == 200)
+
+
+def test_systemd_is_notified_only_when_the_server_is_ready(site):
+    name = f"falconer-test-{servers.free_port()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(f"\0{name}")
+        site.servers[1].prefix = ["env", f"NOTIFY_SOCKET=@{name}"]
+        site.restart(1, 3)
+        site.says(1, "no response from: 2, 3")
+        with pytest.raises(BlockingIOError):
+            manager.recv(100, socket.MSG_DONTWAIT)
+        site.roll((2, 3), 3)
+        manager.settimeout(20)
+        assert manager.recv(100) == b"READY=1"
 
 
 def advice(site, number):
