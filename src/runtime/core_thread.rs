@@ -151,12 +151,13 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let boot = recovered.run();
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| progress.set_done(bytes);
-        let (hash_seed, committed) = (hash_seed(), recovered.committed);
+        let (hash_seed, snapshot_zxid) = (hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
         let state = match preload.and_then(|begun| begun.finish(recovered.snapshot)) {
-            Some(state) => replay_log(&disk, &recovered, state, report)?,
-            None => load_state(&*disk, &recovered, committed, hash_seed, report)
+            Some(state) => state,
+            None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report)
                 .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,
         };
+        let state = replay_log(&disk, &recovered, state, &server.feed, report)?;
         check_standalone(&config, &state)?;
         let tree = AppliedTree::new(state, position);
         let mut seed = [0; 16];
@@ -165,8 +166,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
-        let mut journal = Journal::new(&recovered, log_config(&config), seed);
-        journal.retain_history(config.feed.retention_s * 1000, config.feed.retention_mb << 20);
+        let journal = Journal::new(&recovered, log_config(&config), seed);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
         let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };

@@ -8,6 +8,7 @@ use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::os::sys::hash_seed;
 use crate::os::{memory, sys};
+use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::{RecoveredLog, SnapshotVerdict, named_snapshot};
 use falconer_core::log::snapshot::{self, SnapshotPointer};
 use falconer_core::tree::snapshot::{LoadJob, SnapshotLoader};
@@ -18,6 +19,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 /// Maximum number of batches or snapshot chunks read but not yet applied.
 const READ_AHEAD: usize = 32;
@@ -110,11 +112,13 @@ fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
     });
 }
 
-/// Applies the committed batches after the snapshot that `state` was loaded from. Calls `report` with the bytes read so far.
+/// Applies the committed batches after the snapshot that `state` was loaded from. Records those that the change files lack, and
+/// calls `report` with the bytes read so far.
 pub fn replay_log(
     disk: &FileDisk,
     recovered: &RecoveredLog,
     state: TreeState,
+    feed: &FeedHub,
     report: impl Fn(u64) + Send,
 ) -> Result<TreeState, StartError> {
     if state.applied() == recovered.committed {
@@ -130,13 +134,20 @@ pub fn replay_log(
     };
     std::thread::scope(|scope| {
         let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read)?;
-        let mut replayer = LogReplayer::new(state);
-        for batch in batches {
+        let (mut replayer, mut batches, unrecorded_after) = (LogReplayer::new(state), batches.iter().peekable(), feed.unrecorded_after());
+        while let Some(batch) = batches.next_if(|batch| batch.position().zxid <= unrecorded_after) {
             replayer.apply(&batch);
             // The reader exits after the last batch.
             let _ = recycle.send(batch.into_buffer());
         }
+        let mut state = replayer.finish();
+        for batch in batches {
+            feed.replay(&mut state, &batch);
+            while feed.is_backlogged() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
         reader.join().expect("the loader thread panicked")?;
-        Ok(replayer.finish())
+        Ok(state)
     })
 }

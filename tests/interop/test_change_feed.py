@@ -154,6 +154,7 @@ def test_every_kind_of_change_is_the_same_live_and_after_a_restart(make_server):
     server.start()
     assert Consumer(server.port, "/app", POSITION, start).reach(end).groups == live.groups
     assert Consumer(server.port, "/app", ZXID, (0, stat.mzxid, 0)).reach(end).groups == live.groups[1:]
+    assert metric(server, "feed_rebuilds") == 0
 
 
 def test_a_consumer_sees_only_what_it_may_read(make_server):

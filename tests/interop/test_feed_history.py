@@ -67,8 +67,11 @@ def test_a_member_without_consumers_resumes_without_a_second_tree():
         for _ in range(50):
             end = client.set_data("/big", bytes(50_000)).mzxid
         for server in (server for server in ensemble.servers if server is not leader):
-            groups = Consumer(server.port, "/big", POSITION, position).reach(end).groups
-            assert ([group.changes[0].stat.version for group in groups], metric(server, "feed_rebuilds")) == (list(range(1, 51)), 0)
+            for _ in range(2):
+                groups = Consumer(server.port, "/big", POSITION, position).reach(end).groups
+                assert ([group.changes[0].stat.version for group in groups], metric(server, "feed_rebuilds")) == (list(range(1, 51)), 0)
+                server.kill()
+                ensemble.wait_until_serving(server.spawn())
     finally:
         ensemble.remove()
 
