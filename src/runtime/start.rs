@@ -4,6 +4,7 @@
 //! A startup failure is reported in one line and leaves the data unchanged. If any core fails to start or dies, the process exits.
 
 mod data_dir;
+mod takeover;
 
 use crate::admin_thread;
 use crate::audit::AuditLog;
@@ -121,6 +122,7 @@ fn run(
         Some(PreparedData { disk, recovered, state }) => (Arc::new(disk), Some((recovered, state))),
         None => (Arc::new(FileDisk::open(&config.data.dir, &config.data.log_dir)?), None),
     };
+    takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
     let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?;
