@@ -17,7 +17,8 @@ import types
 import host_disk
 import pytest
 import servers
-from kazoo.exceptions import BadArgumentsError, KazooException
+from kazoo.client import KazooClient
+from kazoo.exceptions import KazooException, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from sessions import end, kazoo_client
 from test_members import SUPER, operator, until
@@ -284,13 +285,20 @@ def test_a_wildcard_address_is_only_a_listen_address(site):
 
 
 @falconer_only
-def test_a_reconfig_with_a_wildcard_address_is_rejected(site):
+def test_a_reconfig_with_a_wildcard_address_keeps_the_known_one(site):
     site.settings |= {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": SUPER, "standaloneEnabled": "false"}
     site.servers[1].flags = ["--new"]
     site.start(1)
     client = operator(site.servers[1])
-    with pytest.raises(BadArgumentsError):
-        client.reconfig(joining="server.9=0.0.0.0:1:2:observer;3", leaving=None, new_members=None)
+    joining = "server.9=0.0.0.0:1:2:observer;0.0.0.0:3"
+    anonymous = KazooClient(site.servers[1].hosts)
+    anonymous.start()
+    with pytest.raises(NoAuthError):
+        anonymous.reconfig(joining=joining, leaving=None, new_members=None)
+    assert joining.encode() in client.reconfig(joining=joining, leaving=None, new_members=None)[0]
+    own = client.get("/zookeeper/config")[0].decode().splitlines()[0]
+    assert own.encode() in client.reconfig(joining=re.sub("=[^:]+", "=0.0.0.0", own), leaving="9", new_members=None)[0]
+    end(anonymous)
     end(client)
 
 

@@ -107,7 +107,12 @@ impl Sequencer {
         }
         let members = requested_members(wanted, &current)
             .map_err(|bad| bad.to_string())
-            .and_then(|members| members.servers().iter().try_for_each(|server| check_addresses(server, &current)).map(|()| members));
+            .and_then(|members| members.servers().iter().try_for_each(check_hosts).map(|()| members))
+            .and_then(|members| {
+                // A wildcard stays only for a server that no list names, as in ZooKeeper.
+                let servers = members.servers().iter().map(|server| self.lists.with_dialable_peer_address(server));
+                Members::new(servers.collect(), members.version).map_err(|bad| bad.to_string())
+            });
         let members = members.map_err(|bad| {
             self.prepare.warn(context, &format!("reconfig rejected: invalid membership: {bad}"));
             Code::BAD_ARGUMENTS
@@ -234,13 +239,10 @@ fn requested_members(wanted: &ReconfigRequest<'_>, current: &Members) -> Result<
     }
 }
 
-/// Checks that other servers can dial a server of a requested membership. A wildcard address that is already in `current` may stay.
-fn check_addresses(server: &Member, current: &Members) -> Result<(), String> {
+/// Checks that a server of a requested membership reads back as it was written.
+fn check_hosts(server: &Member) -> Result<(), String> {
     if !server.has_valid_hosts() && !mutant!(ProposesMalformedHost) {
         return Err(MembershipError::Server(server.to_string()).to_string());
-    }
-    if server.has_wildcard_host() && current.get(server.id).is_none_or(|before| !before.places().eq(server.places())) {
-        return Err(format!("server {} has a wildcard address, which other servers cannot dial", server.id));
     }
     Ok(())
 }

@@ -275,6 +275,12 @@ impl ServerLists {
         agreed.or_else(|| with(self.with_dialable_address(own))).or_else(|| Some(list.clone()))
     }
 
+    /// Like [`Self::with_dialable_address`], but changes only the hosts, so that a reconfig can change a port.
+    pub(super) fn with_dialable_peer_address(&self, member: &Member) -> Member {
+        let Member { host, others, .. } = self.with_dialable_address(member);
+        Member { host, others, ..member.clone() }
+    }
+
     /// Replaces a wildcard address by the one in the membership or in another server's list.
     fn with_dialable_address(&self, member: &Member) -> Member {
         let current = self.membership.as_ref().and_then(|members| members.get(member.id));
