@@ -140,7 +140,7 @@ impl ResourcePlan {
         if system.file_bytes < FILE_BYTES_MIN {
             return Err(ResourceError::FileSize(system.file_bytes >> 10));
         }
-        let (cores, shards) = (placement.cores().len() as u64, placement.shards as u64);
+        let cores = placement.cores().len() as u64;
         let servers = config.ensemble.as_ref().map_or(1, |ensemble| ensemble.servers.len() as u64);
 
         let memory_bytes = system.memory_bytes.min(memory_within(system.mappable_bytes, cores)?);
@@ -177,8 +177,8 @@ impl ResourcePlan {
         let within = |share: u64, of: fn(&LimitsConfig) -> u64| if of(limits) > of(&defaults) { of(limits) } else { of(limits).min(share) };
         let sessions = within((eighth / SESSION_BYTES).max(CONNECTIONS_MIN), |limits| limits.sessions_max);
         let address_share = if sessions < limits.sessions_max { (sessions / 2 / servers).max(1) } else { u64::MAX };
-        // Each shard must be able to hold a request or a response of the maximum size while the next one arrives.
-        let frames_bytes = 2 * shards * (config.client.frame_bytes_max as u64 + 1);
+        // The server must be able to hold a request or a response of the maximum size while the next one arrives.
+        let frames_bytes = 2 * (config.client.frame_bytes_max as u64 + 1);
         let waiting_bytes = waiting_bytes as usize;
         Ok(ResourcePlan {
             system,
