@@ -60,11 +60,11 @@ pub enum IoRuntime {
 /// CPU affinity of the threads.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Pinning {
-    /// Pins each thread to its own core if there are enough cores.
+    /// Pins each thread to its own CPU if the CPUs appear to be the server's own.
     Auto,
     /// Leaves scheduling to the kernel.
     None,
-    /// Cores to use, in order. Not empty, without duplicates, and with at least one core per thread.
+    /// CPUs to use. Not empty, without duplicates, and with at least one per event loop.
     Cpus(Vec<usize>),
 }
 

@@ -103,7 +103,7 @@ pub static SETTINGS: &[Setting] = &[
     text_setting(
         "threads.pinning",
         "",
-        "CPU affinity of the threads. `auto` pins each thread to its own core if there are enough, `none` leaves scheduling to the kernel, and a list names the cores to use.",
+        "CPU affinity of the threads. `auto` pins them on a machine with at least eight cores or in a cpuset, `none` leaves scheduling to the kernel, and a list names the CPUs for the shards, the pipeline and the apply stage.",
         "\"auto\", \"none\", or cores like \"0,2,4-7\"",
         |c, text| parse_pinning(text).map(|pinning| c.threads.pinning = pinning).is_some(),
         |c| Some(show_pinning(&c.threads.pinning)),
@@ -111,7 +111,7 @@ pub static SETTINGS: &[Setting] = &[
     text_setting(
         "threads.pipeline",
         "",
-        "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards, or if `client.frame_bytes_max` exceeds 16 MiB and `threads.pinning` lists no cores.",
+        "Thread that orders and logs writes. `shared` uses the first shard's thread, `dedicated` a separate thread. `auto` chooses `dedicated` if a core remains beside at least three shards, or if `client.frame_bytes_max` exceeds 16 MiB and a list in `threads.pinning` has a CPU for it.",
         "\"auto\", \"shared\" or \"dedicated\"",
         |c, text| parse_placement(text).map(|placement| c.threads.pipeline = placement).is_some(),
         |c| Some(format!("{:?}", c.threads.pipeline).to_lowercase()),
@@ -136,7 +136,7 @@ pub static SETTINGS: &[Setting] = &[
         |c| Some(format!("{:?}", c.tuning.apply).to_lowercase()),
     ),
     tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),
-    tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
+    tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Starts only after `tuning.poll_us` has run out. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
     tuning_us!(commit_window_us "Longest time for which the leader delays a log write to group more writes into it, in microseconds. It waits only for as many writes as were recently in flight, so a single client is not delayed. 0: no delay."),
     tuning_us!(wake_window_us "Longest time for which a thread that has responded to several clients stays asleep to handle their next requests together, in microseconds. Delays reads too. Needs io_uring. 0: wake for every request."),
     text_setting(
