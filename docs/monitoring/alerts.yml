@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has run out of disk space, descriptors or memory"
           description: "Writes are delayed or rejected. The server's log names the error."
+      - alert: FalconerThreadSaturated
+        expr: (rate(falconer_thread_busy_us{job="falconer"}[5m]) + rate(falconer_thread_cpu_wait_us{job="falconer"}[5m])) / 1e6 > 0.85
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Thread {{ $labels.thread }} of {{ $labels.instance }} is busy or waits for a CPU more than 85% of the time"
+          description: "A shard limits its own clients; the pipeline and the apply stage limit all writes. `falconer top` shows the source of the load."
       - alert: FalconerSlowWrites
         expr: histogram_quantile(0.99, sum by (le) (rate(falconer_request_seconds_bucket{job="falconer",operation=~"create|delete|set_.*|multi"}[5m]))) > 1
         for: 10m

@@ -10,6 +10,7 @@ use crate::output::print;
 use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::fourletter;
+use falconer_runtime::admin::threads::{LoadReport, ThreadStats};
 use falconer_runtime::admin::top::{Slow, Top, TopEntry};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{SurveyOptions, four_letters, survey};
@@ -32,7 +33,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Show the busiest clients and the slowest requests, live.
+/// Show the busiest clients, the slowest requests and the load of each thread, live.
 #[derive(Args, Debug)]
 pub struct TopArguments {
     /// One server is enough; the other members are discovered. Uses the four-letter command `wtop` (Apache ZooKeeper: `cons`), or the
@@ -49,7 +50,7 @@ pub struct TopArguments {
 /// Result of one poll.
 #[derive(Clone, Default)]
 struct TopReport {
-    top: Top,
+    load: LoadReport,
     /// The period covered, and the servers that were polled.
     about: String,
     /// The reason if the result is incomplete.
@@ -60,7 +61,7 @@ struct TopReport {
 #[derive(Deserialize)]
 struct AdminTop {
     #[serde(flatten)]
-    top: Top,
+    load: LoadReport,
     silent: Vec<serde_json::Value>,
 }
 
@@ -76,7 +77,7 @@ pub fn run(arguments: &TopArguments) -> Exit {
     let mut poller = TopPoller::new(SurveyOptions { patience: STATUS_TIMEOUT, tls }, access);
     if arguments.json {
         let report = poller.poll_once(&addresses);
-        let exit = print(format!("{}\n", Escaped(serde_json::to_string(&report.top).expect("plain values"))), Exit::Clean);
+        let exit = print(format!("{}\n", Escaped(serde_json::to_string(&report.load).expect("plain values"))), Exit::Clean);
         return report.warning.map_or(exit, |warning| fail(&warning));
     }
     if !std::io::stdout().is_terminal() {
@@ -140,15 +141,15 @@ impl TopPoller {
 
     fn poll(&mut self, addresses: &[String]) -> TopReport {
         let servers = survey(addresses, &self.options).servers;
-        let (mut all, mut warning, mut counted) = (Top::default(), None, HashMap::new());
+        let (mut all, mut warning, mut counted) = (LoadReport::default(), None, HashMap::new());
         let mut not_whitelisted = None;
         for seen in &servers {
             let query = |word: [u8; 4]| four_letters(&seen.address, &word, Instant::now() + STATUS_TIMEOUT, &self.options);
             match (&seen.error, query(fourletter::TOP)) {
                 (Some(error), _) => warning = Some(format!("{}: {error}", seen.address)),
                 (None, Err(error)) => warning = Some(format!("{}: {error}", seen.address)),
-                (None, Ok(response)) => match serde_json::from_str::<Top>(&response) {
-                    Ok(top) => all.merge(top),
+                (None, Ok(response)) => match serde_json::from_str::<LoadReport>(&response) {
+                    Ok(load) => all.merge(load),
                     Err(_) if response.is_empty() => match query(*b"cons") {
                         Ok(response) if response.contains("recved=") => counted.extend(connections(&response)),
                         _ => warning = Some(format!("{}: allow `cons` in 4lw.commands.whitelist", seen.address)),
@@ -159,18 +160,18 @@ impl TopPoller {
         }
         if let Some(address) = not_whitelisted {
             match self.query_admin_port(addresses) {
-                Ok(AdminTop { top, silent }) => {
-                    all = top;
+                Ok(AdminTop { load, silent }) => {
+                    all = load;
                     warning = silent.first().map(|member| format!("no response from a member: {member}")).or(warning);
                 }
                 Err(error) => warning = Some(format!("{address}: allow `wtop` in 4lw.commands.whitelist, or use the admin port: {error}")),
             }
         }
-        all.merge(self.rates(counted));
+        all.top.merge(self.rates(counted));
         let responding = servers.iter().filter(|seen| seen.status.is_some()).count();
         let names: Vec<&str> = servers.iter().map(|seen| seen.address.as_str()).collect();
         let when = if self.before.is_empty() { "over the last minute" } else { "now" };
-        TopReport { top: all, about: format!("{when}, {responding} of {} servers: {}", servers.len(), names.join(", ")), warning }
+        TopReport { load: all, about: format!("{when}, {responding} of {} servers: {}", servers.len(), names.join(", ")), warning }
     }
 
     fn query_admin_port(&self, addresses: &[String]) -> Result<AdminTop, CliError> {
@@ -203,7 +204,7 @@ fn connections(response: &str) -> HashMap<String, u64> {
     response.lines().filter_map(one).collect()
 }
 
-const GROUPS: [&str; 6] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slowest requests"];
+const GROUPS: [&str; 7] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slowest requests", "Threads"];
 
 /// Column headings for [`TopEntry::MEASURES`].
 const COLUMNS: [&str; TopEntry::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
@@ -223,7 +224,7 @@ impl TopScreen {
             KeyCode::Char('s') => self.measure = (self.measure + 1) % COLUMNS.len(),
             KeyCode::Tab | KeyCode::Right => self.group = (self.group + 1) % GROUPS.len(),
             KeyCode::BackTab | KeyCode::Left => self.group = (self.group + GROUPS.len() - 1) % GROUPS.len(),
-            KeyCode::Char(digit @ '1'..='6') => self.group = digit as usize - '1' as usize,
+            KeyCode::Char(digit @ '1'..='7') => self.group = digit as usize - '1' as usize,
             _ => {}
         }
         true
@@ -239,7 +240,7 @@ impl TopScreen {
         ])
         .areas(frame.area());
         // `sum` would give -0 for an empty list.
-        let per_second = report.top.addresses.iter().fold(0.0, |sum, share| sum + share.requests_per_s);
+        let per_second = report.load.top.addresses.iter().fold(0.0, |sum, share| sum + share.requests_per_s);
         let title =
             vec![Span::from("falconer top  ").bold(), Span::from(format!("{per_second:.0} requests/s {}", Escaped(&report.about))).dim()];
         frame.render_widget(Line::from(title), head);
@@ -248,16 +249,17 @@ impl TopScreen {
             Span::styled(format!("{} {name}   ", number + 1), style)
         };
         frame.render_widget(Line::from(GROUPS.iter().enumerate().map(tab).collect::<Vec<_>>()), tabs);
-        let top = &report.top;
+        let top = &report.load.top;
         match self.group {
             0 => frame.render_widget(self.shares(&top.addresses), body),
             1 => frame.render_widget(self.shares(&top.identities), body),
             2 => frame.render_widget(self.shares(&top.prefixes), body),
             3 => frame.render_widget(self.shares(&top.operations), body),
             4 => frame.render_widget(self.shares(&top.sessions), body),
-            _ => frame.render_widget(slowest(&top.slowest), body),
+            5 => frame.render_widget(slowest(&top.slowest), body),
+            _ => frame.render_widget(threads(&report.load.threads), body),
         }
-        let keys = "1-6, Tab: switch view   s: sort by the next column   q: quit";
+        let keys = "1-7, Tab: switch view   s: sort by the next column   q: quit";
         let last = match &report.warning {
             Some(warning) => Paragraph::new(Escaped(warning).to_string()).fg(Color::Red),
             None => Paragraph::new(keys).dim(),
@@ -289,6 +291,19 @@ impl TopScreen {
         let widths = [[Constraint::Length(11); COLUMNS.len()].as_slice(), &[Constraint::Length(20), Constraint::Min(20)]].concat();
         Table::new(sorted.into_iter().map(row), widths).header(Row::new(head).dim())
     }
+}
+
+/// Lists the busiest threads first, because a large ensemble has more than fit on the screen.
+fn threads(threads: &[ThreadStats]) -> Table<'_> {
+    let mut sorted: Vec<&ThreadStats> = threads.iter().collect();
+    sorted.sort_by(|a, b| b.percent().total_cmp(&a.percent()));
+    let row = |thread: &ThreadStats| {
+        let ThreadStats { server, name, busy_percent, waiting_percent, .. } = thread;
+        let bar = "█".repeat((thread.percent() / 5.0).round() as usize);
+        Row::new([format!("{busy_percent:>8.1}"), format!("{waiting_percent:>10.1}"), bar, server.to_string(), Escaped(name).to_string()])
+    };
+    let head = ["  busy %", "CPU wait %", "utilization", "server", "thread"];
+    Table::new(sorted.into_iter().map(row), [8, 10, 20, 6, 16].map(Constraint::Length)).header(Row::new(head).dim())
 }
 
 fn slowest(requests: &[Slow]) -> Table<'_> {
@@ -351,7 +366,7 @@ mod tests {
     fn a_single_report_polls_zookeeper_twice() {
         let mut poller = TopPoller::new(SurveyOptions { patience: Duration::from_secs(5), tls: None }, ClientSettings::default());
         let report = poller.poll_once(&[zookeeper()]);
-        let busy: Vec<_> = report.top.addresses.iter().map(|share| (share.name.as_str(), share.requests_per_s > 10.0)).collect();
+        let busy: Vec<_> = report.load.top.addresses.iter().map(|share| (share.name.as_str(), share.requests_per_s > 10.0)).collect();
         assert_eq!((busy, report.warning), (vec![("10.0.0.7", true)], None));
     }
 
@@ -373,7 +388,7 @@ mod tests {
         };
         let mut top = Top { addresses: vec![share("10.0.0.1", 1.0, 8)], ..Top::default() };
         top.merge(Top { addresses: vec![share("10.0.0.2", 5.0, 9), share("10.0.0.1", 1.0, 8)], ..Top::default() });
-        let report = TopReport { top, ..TopReport::default() };
+        let report = TopReport { load: LoadReport { top, threads: Vec::new() }, ..TopReport::default() };
         let mut view = TopScreen::default();
         for (column, first) in [("▼requests/s", "10.0.0.2"), ("▼KiB/s", "10.0.0.1"), ("▼CPU %", "10.0.0.2"), ("▼watches", "10.0.0.1")]
         {
@@ -382,6 +397,16 @@ mod tests {
             assert!(view.press(KeyCode::Char('s').into()));
         }
         assert!(!view.press(KeyCode::Char('q').into()));
+    }
+
+    #[test]
+    fn the_busiest_thread_comes_first() {
+        let json =
+            r#"{"threads": [{"server": 1, "name": "pipeline", "busy_percent": 5}, {"server": 2, "name": "shard-3", "busy_percent": 99}]}"#;
+        let (report, mut view) = (TopReport { load: serde_json::from_str(json).unwrap(), ..TopReport::default() }, TopScreen::default());
+        view.press(KeyCode::Char('7').into());
+        let rows = screen(&view, &report);
+        assert!(rows[1].contains("7 Threads") && rows[4].contains("99.0") && rows[4].contains("2      shard-3"), "{rows:?}");
     }
 
     #[test]

@@ -18,6 +18,7 @@ const MEASURES = [
   { name: "Watches", value: (one) => one.watches, show: (value) => `${count(value)} ${value === 1 ? "watch" : "watches"}` },
 ];
 const SHOWN = 10;
+const SATURATED_PERCENT = 85;
 const STAGES = [
   [(stages) => stages.queue, "queue", "three"],
   [(stages) => stages.log, "log write", "two"],
@@ -35,6 +36,17 @@ function bars({ key, to = () => null }, group, measure, total) {
     const name = href ? h("a.name", { href, title: one.name, id: `${key}-${one.name}` }, one.name) : h("span.name", { title: one.name }, one.name);
     return h("div.bar", { title: rest(one).join("\n") }, name, h("b", {}, show(value(one))), h("small", {}, rest(one)[0] ?? ""), meter(total ? value(one) / total : 0));
   });
+}
+
+/** The busiest threads of all servers. */
+function threadBars(threads) {
+  const percent = (thread) => Math.min(100, thread.busy_percent + thread.waiting_percent);
+  const isEnsemble = new Set(threads.map((thread) => thread.server)).size > 1;
+  return [...threads].sort((a, b) => percent(b) - percent(a)).slice(0, SHOWN).map((thread) => h("div.bar", {},
+    h("span.name", {}, isEnsemble ? `${thread.name} on server ${thread.server}` : thread.name),
+    h("b", {}, `${Math.round(thread.busy_percent)} % busy`),
+    h("small", { title: "Ready to run, but without a CPU" }, thread.waiting_percent >= 1 ? `${Math.round(thread.waiting_percent)} % wait` : ""),
+    meter(percent(thread) / 100, percent(thread) >= SATURATED_PERCENT)));
 }
 
 function row(request, index, all) {
@@ -68,6 +80,7 @@ export function top() {
   const groups = GROUPS.map((group) => ({ ...group, body: h("div") }));
   const writes = requests("Slowest writes", STAGES.map(([, what, colour]) => h("span.key", { style: `--colour:var(--${colour})` }, what)));
   const reads = requests("Most expensive reads", "These reads delay other clients of the same server.");
+  const threads = h("div");
   const rest = h("p.quiet");
   const quiet = h("p.quiet", { hidden: true });
   const tabs = MEASURES.map((one) => h("button", { type: "button", click: () => { measure = one; draw(); } }, one.name));
@@ -83,6 +96,8 @@ export function top() {
       // Where nobody authenticates there are no identities, and watches are of no operation.
       group.body.parentElement.hidden = !group.body.childElementCount;
     }
+    renew(threads, threadBars(answer.threads));
+    threads.parentElement.hidden = !answer.threads.length;
     quiet.hidden = total > 0;
     quiet.textContent = measure.name === "Watches" ? "No watches are set." : "No requests in the last minute.";
     if (answer.silent.length) quiet.textContent = quiet.textContent.replace(/\.$/, " on the servers that responded.");
@@ -94,7 +109,7 @@ export function top() {
   draw();
   return {
     element: h("div", {}, h("header.row", {}, h("h1", {}, "The last minute"), h("div.tabs", { role: "group", "aria-label": "Sort by" }, tabs)), quiet,
-      h("div.columns", {}, groups.map(({ title, body }) => h("section.card", {}, h("h2", {}, title), body))), writes.element, reads.element, rest),
+      h("div.columns", {}, groups.map(({ title, body }) => h("section.card", {}, h("h2", {}, title), body)), h("section.card", {}, h("h2", {}, "Threads, last few seconds"), threads)), writes.element, reads.element, rest),
     async refresh() {
       answer = await ask("top");
       draw();

@@ -198,6 +198,8 @@ impl AdminHandler {
         let mut reports = self.reports(TAKE);
         let stats = self.aggregate(TAKE, &reports);
         self.history.tick(&stats);
+        self.server.threads.tick(stats.uptime_ms);
+        self.server.admission.set_loads(|shard| stats.resources.shard_percent(shard));
         if stats.serving {
             let budget = self.server.plan.tree_budget(stats.memory_parts.tree, memory::anonymous_bytes());
             self.server.post_pipeline(PipelineMessage::TreeBudget(budget));
@@ -273,7 +275,7 @@ impl AdminHandler {
             disks: self.disks(data_dir_bytes, log_dir_bytes),
             memory_parts: memory_parts(reports, &pipeline),
             memory: MemoryUsage { used_bytes: memory::used_bytes(), total_bytes: self.server.plan.memory_bytes },
-            resources: self.resources(&pipeline),
+            resources: self.resources(&pipeline, now.ms),
             open_files: std::fs::read_dir("/proc/self/fd").map_or(0, |entries| entries.count() as u64),
             open_files_max: sys::open_files().soft,
             data_dir_bytes,
@@ -287,9 +289,10 @@ impl AdminHandler {
         }
     }
 
-    fn resources(&self, pipeline: &CoreReport) -> ResourceStats {
+    fn resources(&self, pipeline: &CoreReport, now_ms: u64) -> ResourceStats {
         let plan = &self.server.plan;
         ResourceStats {
+            threads: self.server.threads.stats(self.settings.server_id, now_ms),
             tree_bytes_max: plan.tree_bytes,
             client_bytes_max: plan.client_bytes(),
             connections_max: plan.connections,

@@ -2,12 +2,12 @@
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
+use crate::admin::threads::APPLY_THREAD;
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::placement::APPLY_THREAD;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
@@ -78,6 +78,9 @@ fn spawn(
     thread::Builder::new().name(name.into()).spawn(move || {
         if let Some(Err(error)) = apply.flatten().map(|cpu| sys::stay_on(&[cpu])) {
             tracing::warn!(thread = name, %error, "cannot pin thread");
+        }
+        if apply.is_some() {
+            server.threads.register(name);
         }
         let mut worker = LaneWorker::new(disk);
         while let Ok(first) = tasks.recv() {

@@ -12,6 +12,7 @@ use crate::os::sys::Waker;
 use crate::peer_queries::PeerQueryMessage;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
+use crate::thread_load::ThreadMonitor;
 use crate::tls_layer::PortTransport;
 use falconer_auth::gssapi;
 use falconer_auth::kerberos::{KerberosExchange, KerberosStep};
@@ -243,6 +244,7 @@ pub struct ServerShared {
     pub shards: usize,
     pub plan: ResourcePlan,
     pub admission: ConnectionRegistry,
+    pub threads: ThreadMonitor,
     pub certificates: CertificateState,
     /// `None` if audit logging is disabled.
     pub audit: Option<AuditLog>,
@@ -276,6 +278,7 @@ impl ServerShared {
             shards,
             plan,
             admission: ConnectionRegistry::new(shards),
+            threads: ThreadMonitor::default(),
             certificates: CertificateState::default(),
             audit,
             serving: AtomicBool::new(false),

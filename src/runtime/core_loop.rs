@@ -7,12 +7,14 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
+use crate::admin::threads::thread_name;
 use crate::config::TuningConfig;
 use crate::control::{CoreMessage, ServerShared};
 use crate::os::sys;
 use crate::pipeline::PipelineDriver;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
 use crate::shard::ShardDriver;
+use crate::thread_load::PollTime;
 use crate::wake_window::WakeWindow;
 use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;
@@ -36,13 +38,14 @@ pub struct CoreLoop {
     pipeline: Option<PipelineDriver>,
     events: Vec<IoEvent>,
     poll_for: Duration,
+    poll_time: Arc<PollTime>,
     wake_window: WakeWindow,
     exiting: bool,
     next_release_ms: u64,
 }
 
 impl CoreLoop {
-    /// `pipeline` is `Some` on exactly one core.
+    /// `pipeline` is `Some` on exactly one core. Call this on the loop's thread.
     pub fn new(
         server: Arc<ServerShared>,
         core: usize,
@@ -52,6 +55,7 @@ impl CoreLoop {
         tuning: &TuningConfig,
     ) -> CoreLoop {
         CoreLoop {
+            poll_time: server.threads.register(&thread_name(core, server.shards)),
             server,
             core,
             ring,
@@ -185,10 +189,17 @@ impl CoreLoop {
     /// Spins until there is work or `limit` has passed, and returns whether there is work. Other threads need not wake this one meanwhile.
     fn poll(&mut self, limit: Duration) -> bool {
         let end = Instant::now() + limit;
+        // The first submit sends this iteration's responses, and the last one receives requests. Both are work.
+        let mut idle: Option<(Instant, Instant)> = None;
         loop {
             self.submit();
             let has_work = self.ring.has_completions() || self.has_pending();
-            if has_work || Instant::now() >= end {
+            if !has_work {
+                let now = Instant::now();
+                idle = Some((idle.map_or(now, |(since, _)| since), now));
+            }
+            if has_work || idle.is_some_and(|(_, now)| now >= end) {
+                idle.into_iter().for_each(|(since, until)| self.poll_time.add(until - since));
                 return has_work;
             }
             std::hint::spin_loop();

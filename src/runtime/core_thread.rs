@@ -4,6 +4,7 @@
 //! The thread builds the state machines and then runs the event loop. The pipeline core first loads the tree; the other cores wait for
 //! their view of it. A panic on any core aborts the process.
 
+use crate::admin::threads::thread_name;
 use crate::config::Config;
 use crate::core_loop::CoreLoop;
 use crate::lifecycle::{AbortOnPanic, LifecycleEvent, StartError};
@@ -11,7 +12,6 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::hash_seed;
 use crate::pipeline::{PipelineChannels, PipelineDriver};
-use crate::placement::thread_name;
 use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadProgress;
 use crate::repair;

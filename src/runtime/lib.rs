@@ -53,6 +53,7 @@ mod shard;
 mod sockets;
 mod start;
 pub mod survey;
+mod thread_load;
 mod tls_layer;
 mod wake_window;
 

@@ -10,6 +10,7 @@ mod problems;
 #[cfg(test)]
 mod tests;
 
+use crate::admin::threads::{APPLY_THREAD, thread_name};
 use crate::config::{Config, Pinning, PipelinePlacement, ThreadsConfig};
 use crate::os::machine::{CpuAccess, HardwareThread, Machine};
 use crate::os::topology::{CpuTopology, counted, cpu_list, cpu_ranges};
@@ -17,14 +18,6 @@ use cores::PhysicalCore;
 use counts::ThreadCounts;
 use problems::PlacementProblems;
 use std::fmt;
-
-pub(crate) const PIPELINE_THREAD: &str = "pipeline";
-pub(crate) const APPLY_THREAD: &str = "apply";
-
-/// Returns the thread name of event loop `core` in a server with `shards` shards.
-pub(crate) fn thread_name(core: usize, shards: usize) -> String {
-    if core < shards { format!("shard-{core}") } else { PIPELINE_THREAD.into() }
-}
 
 /// The number of shards and the CPU of each thread.
 pub struct ThreadPlacement {

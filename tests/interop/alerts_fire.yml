@@ -24,6 +24,8 @@ tests:
       - { series: 'falconer_memory_bytes{job="falconer",instance="b"}', values: "99x30" }
       - { series: 'falconer_memory_limit_bytes{job="falconer",instance="b"}', values: "100x30" }
       - { series: 'falconer_disk_reserve_in_use{job="falconer",instance="b"}', values: "1x30" }
+      - { series: 'falconer_thread_busy_us{job="falconer",instance="b",thread="pipeline"}', values: "0+48000000x30" }
+      - { series: 'falconer_thread_cpu_wait_us{job="falconer",instance="b",thread="pipeline"}', values: "0+6000000x30" }
       - { series: 'connection_rejected{job="falconer",instance="b"}', values: "0+10x30" }
       - { series: 'falconer_sessions_refused{job="falconer",instance="b"}', values: "0x30" }
       - { series: 'falconer_watches_refused{job="falconer",instance="b"}', values: "0x30" }
@@ -49,6 +51,7 @@ tests:
           - { labels: '{alertname="FalconerTreeLarge"}', value: 1 }
           - { labels: '{alertname="FalconerMemoryLow"}', value: 1 }
           - { labels: '{alertname="FalconerOutOfResources"}', value: 1 }
+          - { labels: '{alertname="FalconerThreadSaturated"}', value: 1 }
           - { labels: '{alertname="FalconerSlowWrites"}', value: 1 }
           - { labels: '{alertname="FalconerRefusesClients"}', value: 1 }
           - { labels: '{alertname="FalconerCertificateEnds"}', value: 1 }

@@ -75,6 +75,17 @@ def test_tune_writes_a_profile_that_the_server_accepts(tmp_path):
     subprocess.run([servers.BINARY, "serve", "--profile", profile, "--check"], check=True, cwd=tmp_path, capture_output=True)
 
 
+def test_the_busy_shard_is_found_without_access_to_the_process(make_server, tmp_path):
+    server = make_server({"4lw.commands.whitelist": "*"}, flags=["--shards", "4"]).start()
+    result = report(server, "read", "-c", 1, "-o", 200, "-k", 100, "-w", 0, "-d", 1, "-t", 1, "--html", tmp_path / "report.html")
+    busiest, *others = sorted(result["server_utilization"], key=lambda thread: -thread["busy_percent"])
+    assert busiest["name"].startswith("shard-") and len(others) >= 3
+    assert busiest["busy_percent"] > 3 * max(thread["busy_percent"] for thread in others)
+    assert f"<td>{busiest['name']}" in (tmp_path / "report.html").read_text()
+    threads = json.loads(servers.four_letters(server.port, b"wtop"))["threads"]
+    assert {thread["name"] for thread in threads} == {thread["name"] for thread in result["server_utilization"]}
+
+
 def test_a_closed_pipe_does_not_lose_the_files(server, tmp_path):
     reader, writer = os.pipe()
     os.close(reader)

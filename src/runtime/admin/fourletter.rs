@@ -172,7 +172,7 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
         b"envi" => out = environment(stats),
         b"whis" => out.line(json(&stats.points)),
         b"wses" => out.line(json(&MemberSessions::of(stats))),
-        b"wtop" => out.line(json(&stats.top)),
+        b"wtop" => out.line(json(&super::threads::LoadReport::of(stats))),
         b"wnod" => out.line(json(&stats.watchers)),
         &STATUS => out.line(json(&ServerStatus::of(stats, true))),
         // The admin thread asks the peers, unless there are none.

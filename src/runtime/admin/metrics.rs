@@ -253,6 +253,16 @@ impl MetricList {
         ];
         gauges.into_iter().for_each(|(name, value)| self.add_own(name, MetricValue::Gauge(value)));
         self.add_own("io_shortages", MetricValue::Counter(resources.io_shortages));
+        for thread in &resources.threads {
+            let values = [
+                ("thread_busy_us", MetricValue::Counter(thread.busy_us)),
+                ("thread_cpu_wait_us", MetricValue::Counter(thread.waiting_us)),
+                ("thread_utilization", MetricValue::Average(thread.percent() / 100.0)),
+            ];
+            for (name, value) in values {
+                self.0.push(Metric { name: name.into(), label: Some(("thread", thread.name.clone())), value, is_ours: true });
+            }
+        }
     }
 
     fn limits(&mut self, limits: &LimitCounters) {
@@ -513,6 +523,7 @@ mod tests {
         let mut stats = leader();
         stats.certificate = Some(CertificateStatus { days_left: 30, is_stale: false });
         stats.audit_lost = Some(0);
+        stats.resources.threads = vec![Default::default()];
         stats.quota_refusals = [("app".to_owned(), 1)].into();
         stats.totals.stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
         let text = prometheus(&stats);

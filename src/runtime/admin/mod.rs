@@ -22,6 +22,8 @@ pub mod sessions;
 pub mod status;
 #[doc(hidden)]
 pub mod stop_check;
+#[doc(hidden)]
+pub mod threads;
 pub mod top;
 pub mod web;
 
@@ -311,10 +313,11 @@ impl MemoryParts {
     }
 }
 
-/// The limits of the resource plan, and the shortages that the server has met.
+/// The limits of the resource plan, the shortages that the server has met, and the load of its threads.
 #[doc(hidden)]
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Debug, Default)]
 pub struct ResourceStats {
+    pub(crate) threads: Vec<threads::ThreadStats>,
     pub(crate) tree_bytes_max: u64,
     pub(crate) client_bytes_max: u64,
     pub(crate) connections_max: u64,

@@ -8,6 +8,7 @@ use crate::admin::findings::SurveyedServer;
 use crate::admin::fourletter::{HISTORY, STATUS, TOP};
 use crate::admin::status::ServerStatus;
 use crate::admin::stop_check::check_stop;
+use crate::admin::threads::LoadReport;
 use crate::admin::top::Top;
 use crate::admin::web::HttpResponse;
 use crate::admin::{membership, web};
@@ -57,9 +58,9 @@ pub async fn history(call: Call) -> Outcome {
 }
 
 pub async fn top(call: Call) -> Outcome {
-    let responses = call.state.query_members(TOP, Box::default(), |stats| stats.top.unwrap_or_default()).await?;
-    let mut merged = MergedResponse::of(responses, Top::merge);
-    let (mask, Top { prefixes, slowest, .. }) = (call.path_mask().await, &mut merged.answer);
+    let responses = call.state.query_members(TOP, Box::default(), |stats| LoadReport::of(&stats)).await?;
+    let mut merged = MergedResponse::of(responses, LoadReport::merge);
+    let (mask, Top { prefixes, slowest, .. }) = (call.path_mask().await, &mut merged.answer.top);
     prefixes.iter_mut().map(|entry| &mut entry.name).chain(slowest.iter_mut().map(|request| &mut request.path)).for_each(mask);
     Ok(merged.page())
 }

@@ -1,7 +1,7 @@
 //! Listening sockets, connection counts, and the assignment of connections to cores.
 //!
-//! Every shard accepts on the same listener. A core that has clearly more connections than the least loaded one hands new connections to
-//! that one. Ports are never shared: a second server on the same port fails to start.
+//! Every shard accepts on the same listener. A core that is clearly busier than another, or has clearly more connections, hands new
+//! connections on. Ports are never shared: a second server on the same port fails to start.
 //!
 //! As in Java, both wildcard addresses, `0.0.0.0` and `::`, accept IPv4 and IPv6. IPv4 clients are reported with IPv4 addresses.
 
@@ -136,11 +136,19 @@ pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
     socket.peer_addr().ok()?.as_socket().map(canonical)
 }
 
+/// Loads that differ by less than this many percentage points count as equal, so that noise does not unbalance the connection counts.
+const LOAD_TOLERANCE: f64 = 20.0;
+
 /// Connection counts per core and per address. Updated on connect and disconnect, never per request.
 pub struct ConnectionRegistry(Mutex<ConnectionTotals>);
 
 struct ConnectionTotals {
     per_core: Vec<usize>,
+    /// Each core's last measured load in percent, plus `connection_load` for each connection that it has received since. Without that
+    /// estimate, a burst of connections would all go to the core that was idle before it.
+    loads: Vec<f64>,
+    /// The mean load of a connection at that measurement.
+    connection_load: f64,
     per_address: HashMap<IpAddr, usize>,
     total: usize,
 }
@@ -148,21 +156,33 @@ struct ConnectionTotals {
 impl ConnectionRegistry {
     /// `cores` is the number of cores that serve clients.
     pub fn new(cores: usize) -> ConnectionRegistry {
-        ConnectionRegistry(Mutex::new(ConnectionTotals { per_core: vec![0; cores], per_address: HashMap::new(), total: 0 }))
+        let (per_core, loads) = (vec![0; cores], vec![0.0; cores]);
+        ConnectionRegistry(Mutex::new(ConnectionTotals { per_core, loads, connection_load: 0.0, per_address: HashMap::new(), total: 0 }))
     }
 
     fn totals(&self) -> std::sync::MutexGuard<'_, ConnectionTotals> {
         self.0.lock().expect("lock poisoned")
     }
 
-    /// Assigns a connection to a core: `acceptor`, unless it has over 1/16 more connections than the least loaded core. The connection
-    /// counts against that core until `leave`.
+    /// Records the load of each core, in percent.
+    pub fn set_loads(&self, load_of: impl Fn(usize) -> f64) {
+        let mut totals = self.totals();
+        totals.loads = (0..totals.per_core.len()).map(load_of).collect();
+        totals.connection_load = totals.loads.iter().sum::<f64>() / totals.total.max(1) as f64;
+    }
+
+    /// Assigns a connection to one of the least busy cores: to `acceptor`, unless it has over 1/16 more connections than another of them.
+    /// The connection counts against that core until `leave`.
     pub fn place(&self, acceptor: usize) -> usize {
-        let mut present = self.totals();
-        let (fewest, least) = present.per_core.iter().copied().enumerate().min_by_key(|(_, n)| *n).expect("at least one core");
-        let over = present.per_core[acceptor] > least + least / 16;
-        let core = if over { fewest } else { acceptor };
-        present.per_core[core] += 1;
+        let mut totals = self.totals();
+        let ConnectionTotals { per_core, loads, connection_load, .. } = &mut *totals;
+        let load_max = loads.iter().copied().fold(f64::INFINITY, f64::min) + LOAD_TOLERANCE;
+        let fewest =
+            (0..loads.len()).filter(|core| loads[*core] <= load_max).min_by_key(|core| per_core[*core]).expect("at least one core");
+        let stays = loads[acceptor] <= load_max && per_core[acceptor] <= per_core[fewest] + per_core[fewest] / 16;
+        let core = if stays { acceptor } else { fewest };
+        per_core[core] += 1;
+        loads[core] += *connection_load;
         core
     }
 
@@ -233,6 +253,19 @@ mod tests {
                 assert_eq!((from, welcome(&accepted)), (client.local_addr().unwrap(), Some(from)));
             }
         }
+    }
+
+    #[test]
+    fn new_connections_avoid_a_busy_core_until_a_burst_evens_the_load() {
+        let (registry, address) = (ConnectionRegistry::new(3), IpAddr::from([10, 0, 0, 1]));
+        for _ in 0..9 {
+            registry.place(0);
+            registry.enter(address);
+        }
+        registry.set_loads(|core| [90.0, 0.0, 0.0][core]);
+        let placed: Vec<usize> = (0..314).map(|_| registry.place(0)).collect();
+        assert!(!placed[..14].contains(&0), "{placed:?}");
+        assert!((95..=105).contains(&placed.iter().filter(|core| **core == 0).count()));
     }
 
     #[test]

@@ -1,0 +1,70 @@
+//! The names and the load of a server's threads, for the metrics, `falconer top` and the console.
+
+use super::top::Top;
+use super::{ResourceStats, ServerStats};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const PIPELINE_THREAD: &str = "pipeline";
+pub(crate) const APPLY_THREAD: &str = "apply";
+
+/// Returns the thread name of event loop `core` in a server with `shards` shards.
+pub(crate) fn thread_name(core: usize, shards: usize) -> String {
+    if core < shards { shard_name(core) } else { PIPELINE_THREAD.into() }
+}
+
+fn shard_name(shard: usize) -> String {
+    format!("shard-{shard}")
+}
+
+/// The load of a shard, the pipeline or the apply stage.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ThreadStats {
+    pub server: u16,
+    pub name: String,
+    /// Share of the last few seconds in which the thread worked. Polling for work does not count.
+    pub busy_percent: f64,
+    /// Share of that time in which it was ready to run but had no CPU.
+    pub waiting_percent: f64,
+    /// The same two times since startup.
+    #[serde(skip)]
+    pub(crate) busy_us: u64,
+    #[serde(skip)]
+    pub(crate) waiting_us: u64,
+}
+
+impl ThreadStats {
+    /// Returns the share of the time in which the thread could take no more work.
+    pub fn percent(&self) -> f64 {
+        (self.busy_percent + self.waiting_percent).min(100.0)
+    }
+}
+
+impl ResourceStats {
+    /// Returns how busy a shard is; 0 if that is unknown.
+    pub(crate) fn shard_percent(&self, shard: usize) -> f64 {
+        let name = shard_name(shard);
+        self.threads.iter().find(|thread| thread.name == name).map_or(0.0, |thread| thread.busy_percent)
+    }
+}
+
+/// The response to `wtop`: the sources of the load, and the threads that carry it. Release 0.2.0 reports no threads.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct LoadReport {
+    #[serde(flatten)]
+    pub top: Top,
+    #[serde(default)]
+    pub threads: Vec<ThreadStats>,
+}
+
+impl LoadReport {
+    pub(crate) fn of(stats: &ServerStats) -> LoadReport {
+        LoadReport { top: stats.top.clone().unwrap_or_default(), threads: stats.resources.threads.clone() }
+    }
+
+    /// Adds another server's report.
+    pub fn merge(&mut self, other: LoadReport) {
+        self.top.merge(other.top);
+        self.threads.extend(other.threads);
+    }
+}
