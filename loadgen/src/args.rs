@@ -252,6 +252,12 @@ pub struct LoadArgs {
     /// Number of connections that follow the change feed, in addition to the writers.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub consumers: Option<u32>,
+    /// Put the test nodes this many levels further below the root. Each level adds 12 bytes to a path.
+    #[arg(long, value_name = "LEVELS")]
+    pub depth: Option<u32>,
+    /// Number of further sessions that each watch a path that never changes.
+    #[arg(long, value_name = "SESSIONS")]
+    pub idle_watchers: Option<u32>,
     /// Percentage of reads, for workloads with only get and set.
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=100))]
     pub read_percent: Option<u32>,
@@ -386,6 +392,8 @@ impl LoadArgs {
         set(&mut spec.keys, self.keys);
         set(&mut spec.population, self.population);
         set(&mut spec.consumers, self.consumers);
+        set(&mut spec.depth, self.depth);
+        set(&mut spec.idle_watchers, self.idle_watchers);
         if let Some(size) = self.size {
             spec.size = SizeDistribution::Fixed(size);
         }

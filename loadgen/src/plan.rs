@@ -17,13 +17,14 @@ use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
 use crate::worker::WorkerSettings;
 use crate::workload::{
-    Discovery, DiscoveryShared, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, Lock, Mix, MixPlan, Queue, Registry, Storm, Workload,
+    Discovery, DiscoveryShared, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock, Mix, MixPlan, Queue,
+    Registry, Storm, TablePaths, Workload,
 };
 use falconer_runtime::config::Password;
 use falconer_runtime::raise_open_files;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// Connections, and in-flight requests per connection, for prefilling and the final check.
@@ -169,14 +170,15 @@ fn ensure_file_limit(connections: u32, threads: u32) -> Result<(), PlanError> {
     }
 }
 
-/// Runs an unmeasured workload to completion.
+/// Runs an unmeasured workload.
 fn run_unmeasured<W: Workload>(
     target: &TargetArgs,
     workers: Vec<(WorkerSettings, W)>,
+    until: PhaseEnd,
     on_row: &mut dyn FnMut(&SecondStats),
     interrupted: &AtomicBool,
 ) -> Result<RunMeasurements, RunError> {
-    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: target.limit };
+    let phases = Phases { warm_up: Duration::ZERO, start_at: None, until, limit: target.limit };
     let monitor = ProcessMonitor::default();
     run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row, interrupted })
 }
@@ -184,7 +186,15 @@ fn run_unmeasured<W: Workload>(
 impl RunPlan<'_> {
     fn paths(&self) -> NodePaths {
         let directories = Directories::new(&self.spec.keys_per_directory, self.spec.keys);
-        NodePaths { root: self.target.root.clone(), directories, names: self.spec.name.clone() }
+        NodePaths { root: self.levels().last().unwrap_or_else(|| self.target.root.clone()), directories, names: self.spec.name.clone() }
+    }
+
+    /// Returns the directories between the root and the test nodes, from the top down.
+    fn levels(&self) -> impl Iterator<Item = String> {
+        (1..=self.spec.depth).scan(self.target.root.clone(), |path, level| {
+            *path += &format!("/level-{level:05}");
+            Some(path.clone())
+        })
     }
 
     fn access(&self) -> EncodedAcl {
@@ -209,7 +219,7 @@ impl RunPlan<'_> {
         if let Some(start_at) = self.start_at {
             start_at.check(self.target.limit).map_err(PlanError::Refused)?;
         }
-        ensure_file_limit(self.spec.connections + self.spec.consumers, self.load.threads)?;
+        ensure_file_limit(self.spec.connections + self.spec.consumers + self.spec.idle_watchers, self.load.threads)?;
         prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
         if !self.load.keep {
@@ -224,17 +234,56 @@ impl RunPlan<'_> {
 
     fn directories(&self) -> Vec<String> {
         let (names, spec) = (self.paths(), self.spec);
-        let mut all: Vec<String> = paths(0..names.directories.count(spec.keys), |out, number| names.dir(out, number)).collect();
+        let mut all: Vec<String> = self.levels().collect();
+        all.extend(paths(0..names.directories.count(spec.keys), |out, number| names.dir(out, number)));
         if spec.has_own_nodes() {
             all.extend(paths(0..spec.connections, |out, number| names.own_dir(out, number)));
         }
         all.extend(paths(0..spec.line_count(), |out, number| names.line(out, number)));
+        if spec.recipe == Recipe::Insert {
+            all.push(format!("{}/tables", names.root));
+            (0..spec.connections * spec.outstanding).for_each(|table| all.extend(TablePaths::new(&names.root, table).initial_nodes()));
+        }
         all
     }
 
     fn run_load(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
         self.prefill(observer)?;
-        let mut measured = match self.spec.recipe {
+        let mut measured = if self.spec.idle_watchers == 0 { self.run_recipe(observer)? } else { self.run_with_idle_watchers(observer)? };
+        compute_recovery_times(&mut measured.actions, &measured.tally.ticks);
+        let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
+        Ok(RunResult { measured, checked_at_end })
+    }
+
+    /// Runs the recipe once every idle watcher has set its watch. The watchers have their own thread, and are not measured.
+    fn run_with_idle_watchers(&self, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, RunError> {
+        let (count, is_over, (responses, watching)) = (self.spec.idle_watchers, AtomicBool::new(false), mpsc::channel());
+        let settings = WorkerSettings { reconnect: self.reconnects(), ..self.worker_settings((0, 1), count, 1) };
+        let workers = vec![(settings, IdleWatchers::new(self.paths().root, responses))];
+        std::thread::scope(|scope| {
+            let until = PhaseEnd::Elapsed(Duration::from_secs(u32::MAX.into()));
+            let (target, is_over) = (self.target, &is_over);
+            let watchers = scope.spawn(move || run_unmeasured(target, workers, until, &mut |_| {}, is_over));
+            // The channel closes if the watchers fail, and their result says why.
+            let has_started = watching.iter().take(count as usize).count() == count as usize;
+            let measured = has_started.then(|| self.run_recipe(observer));
+            is_over.store(true, Ordering::Relaxed);
+            let watched = watchers.join().expect("the watchers' thread does not panic");
+            let mut measured = match measured {
+                Some(measured) => measured?,
+                None => return watched,
+            };
+            match watched {
+                Ok(watched) => measured.tally.add_violations(&watched.tally),
+                Err(RunError::Interrupted) => {}
+                Err(error) => return Err(error),
+            }
+            Ok(measured)
+        })
+    }
+
+    fn run_recipe(&self, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, RunError> {
+        Ok(match self.spec.recipe {
             Recipe::Mix => self.measure(|plan, part| Mix::new(plan.mix(part)), observer)?,
             Recipe::Idle => self.measure(|_, _| Idle, observer)?,
             Recipe::Storm => self.measure(|_, _| Storm, observer)?,
@@ -252,10 +301,8 @@ impl RunPlan<'_> {
                 let shared = FeedShared::new(self.paths(), self.spec);
                 self.measure(|plan, part| plan.feed(shared.clone(), part), observer)?
             }
-        };
-        compute_recovery_times(&mut measured.actions, &measured.tally.ticks);
-        let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
-        Ok(RunResult { measured, checked_at_end })
+            Recipe::Insert => self.measure(RunPlan::insert, observer)?,
+        })
     }
 
     fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
@@ -271,7 +318,13 @@ impl RunPlan<'_> {
         };
         let nodes = u64::from(spec.keys) + u64::from(spec.population) * u64::from(spec.connections);
         let filled = observer.display.with_bar("setup", nodes, |display| {
-            run_unmeasured(self.target, (0..parts).map(worker).collect(), &mut |row| display.advance(row.ops), observer.interrupted)
+            run_unmeasured(
+                self.target,
+                (0..parts).map(worker).collect(),
+                PhaseEnd::Finished,
+                &mut |row| display.advance(row.ops),
+                observer.interrupted,
+            )
         })?;
         match filled.tally.examples.first() {
             Some(example) => Err(PlanError::Prefill(example.clone())),
@@ -303,6 +356,10 @@ impl RunPlan<'_> {
 
     fn queue(&self, part: u32) -> Queue {
         Queue::new(self.paths(), self.spec.size.clone(), self.numbers(part), self.spec.lines, self.load.seed)
+    }
+
+    fn insert(&self, part: u32) -> Insert {
+        Insert::new(&self.paths().root, self.spec.size.clone(), self.numbers(part), self.spec.outstanding)
     }
 
     fn registry(&self, part: u32) -> Registry {
@@ -386,7 +443,7 @@ impl RunPlan<'_> {
             let settings = self.worker_settings((part as u32, parts), connections, PIPELINED.1);
             (settings, FinalCheck::new(self.paths(), self.spec.size.clone(), ledger))
         };
-        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), &mut |_| {}, &AtomicBool::new(false))?;
+        let swept = run_unmeasured(self.target, ledgers.map(worker).collect(), PhaseEnd::Finished, &mut |_| {}, &AtomicBool::new(false))?;
         measured.tally.add_violations(&swept.tally);
         Ok(Some(swept.tally.count()))
     }

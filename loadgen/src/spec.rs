@@ -131,6 +131,8 @@ pub enum Recipe {
     Storm,
     /// Writes keys while other connections follow Falconer's change feed.
     Feed,
+    /// Inserts into replicated ClickHouse tables.
+    Insert,
 }
 
 /// Number of watches of each kind that every connection of a mix maintains.
@@ -196,6 +198,10 @@ pub struct WorkloadSpec {
     pub multi_percent: u32,
     /// Consumers read all changes after the last write, instead of live.
     pub catch_up: bool,
+    /// Number of directory levels between the root and the test nodes.
+    pub depth: u32,
+    /// Number of further sessions that each watch a path that never changes.
+    pub idle_watchers: u32,
 }
 
 impl Default for WorkloadSpec {
@@ -221,6 +227,8 @@ impl Default for WorkloadSpec {
             consumers: 0,
             multi_percent: 0,
             catch_up: false,
+            depth: 0,
+            idle_watchers: 0,
         }
     }
 }
@@ -257,6 +265,7 @@ const BUILT_IN: &[(&str, &str)] = built_in_names![
     "idle"
     "raftkeeper-create"
     "raftkeeper-mixed"
+    "clickhouse-insert"
     "clickhouse-write"
     "clickhouse-churn"
     "clickhouse-read"
@@ -318,6 +327,8 @@ impl WorkloadSpec {
             return Err("auth: expected USER:PASSWORD".into());
         }
         in_range("population", self.population, 0, 1_000_000)?;
+        in_range("depth", self.depth, 0, 1000)?;
+        in_range("idle-watchers", self.idle_watchers, 0, 1_000_000)?;
         in_range("lines", self.lines, 1, 100_000)?;
         in_range("watches", self.watches, 0, 100_000)?;
         if self.herd_ms > 0 && !matches!(self.recipe, Recipe::Mix | Recipe::Feed) {
@@ -345,6 +356,9 @@ impl WorkloadSpec {
             Recipe::Feed => in_range("consumers", self.consumers, 1, 1_000_000).and(in_range("multi-percent", self.multi_percent, 0, 100)),
             Recipe::Discovery if self.outstanding > 1 => {
                 Err("discovery: outstanding must be 1, because an instance's restarts cannot overlap".into())
+            }
+            Recipe::Insert => {
+                in_range("tables (connections times outstanding)", self.connections.saturating_mul(self.outstanding), 1, 10_000)
             }
             Recipe::Discovery | Recipe::Idle | Recipe::Lock | Recipe::Queue | Recipe::Registry | Recipe::Storm => Ok(()),
         }
