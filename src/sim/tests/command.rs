@@ -1,0 +1,10 @@
+//! The `sim` command. This test also makes `cargo test` build the binary, which `.ci/run` uses.
+
+use std::process::Command;
+
+#[test]
+fn an_unknown_mutant_is_an_error() {
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(["--mutant", "NoSuchBug"]).output().expect("the binary starts");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(!output.status.success() && printed.contains("unknown mutant NoSuchBug"), "{printed}");
+}
