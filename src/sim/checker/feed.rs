@@ -96,8 +96,8 @@ impl ClientChecker {
             ArchivedOp::Error { code } if code.to_native() == Code::SESSION_EXPIRED => return,
             // A delivery mark.
             ArchivedOp::Multi(changes) if changes.is_empty() && self.model.is_open(session) => return,
-            // A feed mark, which fails if the consumer cannot read the root.
-            ArchivedOp::Multi(changes) if matches!(changes[..], [ArchivedChange::Check]) && self.model.is_open(session) => return,
+            // A feed mark, which fails if the consumer cannot read the root. Its session may be local, which is not modelled.
+            ArchivedOp::Multi(changes) if matches!(changes[..], [ArchivedChange::Check]) => return,
             ArchivedOp::MultiError { codes } if codes.len() == 1 && codes[0].to_native() == Code::NO_AUTH => return,
             _ => violated("E8", format_args!("no request of a consumer matches {zxid}")),
         };

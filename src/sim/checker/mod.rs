@@ -241,6 +241,8 @@ pub struct ClientChecker {
     keys: BTreeMap<ConnKey, CheckedConnId>,
     next_link: u64,
     consumer_conns: BTreeSet<ConnKey>,
+    /// The unknown session that the last transaction identified. It must be a consumer's local session, which is not modelled.
+    identified: Option<i64>,
     keeps_history: bool,
     /// The owner and last activity of each open session.
     clocks: BTreeMap<i64, CheckedSessionClock>,
@@ -280,6 +282,7 @@ impl ClientChecker {
             keys: BTreeMap::new(),
             next_link: 0,
             consumer_conns: BTreeSet::new(),
+            identified: None,
             keeps_history: false,
             clocks: BTreeMap::new(),
             locals: BTreeMap::new(),

@@ -32,6 +32,12 @@ impl ClientChecker {
         self.model.begin(zxid, txn.time_ms.to_native());
         self.judged.txns += 1;
         let origin = ConnKey::from(&txn.origin);
+        // The write that caused an identification follows it, unless a change of leader has dropped that write.
+        if let Some(session) = self.identified.take().filter(|_| !next_epoch)
+            && !(self.consumer_conns.contains(&origin) && txn.session == session)
+        {
+            violated("E8", format_args!("{last} identifies session 0x{session:x}, which is not open"));
+        }
         if origin == ConnKey::from(&Origin::default()) {
             self.check_server_txn(txn, now_ms);
         } else if self.consumer_conns.contains(&origin) {
@@ -56,6 +62,7 @@ impl ClientChecker {
             }
             ArchivedOp::Admit { .. } => {}
             ArchivedOp::Identify { .. } if self.model.is_open(session) || self.is_local(session) => {}
+            ArchivedOp::Identify { .. } => self.identified = Some(session),
             ArchivedOp::MembersSettled if self.settings.in_ensemble => {}
             // The reconfig response is checked when it arrives.
             ArchivedOp::Members { text } if self.settings.in_ensemble => {
