@@ -33,7 +33,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Show the busiest clients, the slowest requests and the load of each thread, live.
+/// Show the busiest clients, slowest requests and thread load, live.
 #[derive(Args, Debug)]
 pub struct TopArguments {
     /// One server is enough; the other members are discovered. Uses the four-letter command `wtop` (Apache ZooKeeper: `cons`), or the
