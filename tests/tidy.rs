@@ -116,6 +116,13 @@ fn unsafe_stays_where_it_is_needed() {
 }
 
 #[test]
+fn the_library_exports_no_glob() {
+    for text in [include_str!("../src/lib.rs"), include_str!("../src/compat.rs")] {
+        assert_eq!(text.lines().find(|line| line.contains("falconer_") && line.contains("::*")), None);
+    }
+}
+
+#[test]
 fn file_names_are_not_generic() {
     for (file, _) in all() {
         for empty in ["util", "helper", "manager", "common"] {
