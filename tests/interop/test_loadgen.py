@@ -114,3 +114,14 @@ def test_the_tuning_walk_through_runs_as_printed(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stdout + done.stderr
     assert all(text in done.stdout for text in ("limited by", "utilization", "changed / default", "server CPU us/op"))
+
+
+def test_inserts_are_verified_on_deep_paths_beside_idle_watchers(make_server):
+    server = make_server({}).start()
+    shape = ["-c", 2, "-o", 2, "--depth", 3, "--idle-watchers", 4, "--ops", 400, "-w", 0]
+    command = [LOADGEN, "clickhouse-insert", *shape, "--server", server.hosts, "--keep", "-q"]
+    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stdout + done.stderr
+    tables = "/falconer-loadgen/level-00001/level-00002/level-00003/tables"
+    listed = subprocess.run([servers.BINARY, "ls", tables, "--server", server.hosts], capture_output=True, text=True, check=True)
+    assert len(listed.stdout.split()) == 4
