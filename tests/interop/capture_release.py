@@ -26,7 +26,10 @@ FLAG_ALIASES = {"--client-config": "--client-configuration"}
 # A realistic value for a flag whose placeholder matches the pattern.
 PLACEHOLDERS = {"URL": "http://127.0.0.1:1", "HOST:": "127.0.0.1:1", "SCHEME|digest": "digest:a:b", "USER:": "a:b", "FILE|DIR|PATH": "/a"}
 # Values to try for other flags, and for settings, until the release accepts one.
-FLAG_VALUES = ["1", "1s", "/a", "digest:a:b", "127.0.0.1:1", "http://127.0.0.1:1", "world:anyone:r", "20000", "a=b", "0x100000005", "SHA-256"]
+FLAG_VALUES = [
+    *("1", "1s", "/a", "digest:a:b", "127.0.0.1:1", "http://127.0.0.1:1", "world:anyone:r", "20000", "a=b"),
+    *("0x100000005", "SHA-256"),
+]
 SETTING_VALUES = [
     *("127.0.0.2", "a", "debug", "ruok", "sasl", "digest", "TLSv1.3", "TLS_AES_128_GCM_SHA256", "RULE:[1:$1]", "SHA256"),
     *("super:lK75jTNcA+U9vtVEw5vB51mj/w4=", "tls/server.pem", "tls/ca.pem", "tls/revocations.pem"),
