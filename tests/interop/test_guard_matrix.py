@@ -292,6 +292,7 @@ RECORDS = {
     2020: string(NODE) + boolean(True) + bytes(33),
     2021: i32(1),
     2022: b"",
+    2023: string(NODE) + boolean(True) + bytes(33) + i32(0) + i32(0) + boolean(False) + boolean(False),
     wire.ADD_WATCH: string(NODE) + i32(1),
     **dict.fromkeys((wire.CHECK_WATCHES, wire.REMOVE_WATCHES), string(NODE) + i32(3)),
     wire.SET_WATCHES: wire.set_watches_record(0, [CHILD], [], [NODE]),
