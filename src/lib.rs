@@ -6,9 +6,10 @@
 //! |---|---|---|
 //! | [`falconer_wire`] | Client protocol and log record formats, limits, membership lists | |
 //! | [`falconer_auth`] | TLS, SASL, Kerberos, password digests | |
-//! | [`falconer_client`] | Sans-I/O client session | wire |
+//! | [`falconer_client`] | Client session and feed consumer | wire, auth |
+//! | `falconer_host` | CPU topology, process limits, disk probe | wire |
 //! | [`falconer_core`] | Deterministic state machines: shard, sequencer, tree, log, ZAB | wire, auth |
-//! | [`falconer_runtime`] | Event loops, configuration, HTTP, metrics, logging | core, client |
+//! | [`falconer_runtime`] | Event loops, configuration, HTTP, metrics, logging | core, client, host |
 //! | [`falconer_cli`] | Commands | runtime |
 //! | [`falconer_sim`] | Deterministic simulator | core |
 
@@ -34,8 +35,9 @@ pub use compat::*;
 ///
 /// The consumer reconnects by itself. To continue after a restart of the application, save [`FeedEvent::position`](feed::FeedEvent::position)
 /// together with the results of the event, and start at that position.
+///
+/// The crate `falconer-client` exports the same items without compiling the server.
 pub mod feed {
-    pub use falconer_cli::{ConsumerError, FeedConsumer, FeedOptions};
-    pub use falconer_client::{FeedEvent, NodeUpdate};
+    pub use falconer_client::{ConsumerError, FeedConsumer, FeedEvent, FeedOptions, NodeUpdate};
     pub use falconer_wire::feed::{FeedChangeKind, FeedError, FeedPosition, FeedStart, ParsePositionError};
 }

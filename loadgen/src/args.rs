@@ -12,9 +12,9 @@ use crate::server::Server;
 use crate::spec::{OperationKind, WorkloadSpec};
 use crate::tune::Knob;
 use clap::{Args, Parser, Subcommand};
-use falconer_cli::TlsOptions;
-use falconer_cli::parse_duration;
-use falconer_runtime::config::SaslLogin;
+use falconer_client::SaslLogin;
+use falconer_client::blocking::tls_options::TlsOptions;
+use falconer_host::duration::parse_duration;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Arguments {
             Some(Command::Fill(fill)) => &mut fill.target,
             Some(Command::Clean { target, .. }) => target,
         };
-        target.security = Security::of(target)?;
+        target.security = Security::of(&target.tls, target.sasl.clone())?;
         Ok(arguments)
     }
 }

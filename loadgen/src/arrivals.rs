@@ -3,7 +3,7 @@
 //! The schedule never slips or skips: an operation keeps its due time, however late the worker is.
 
 use crate::content::XorShiftRng;
-use falconer_cli::parse_duration;
+use falconer_host::duration::parse_duration;
 use std::time::Duration;
 
 const SECOND_NS: f64 = 1e9;

@@ -4,7 +4,7 @@
 use crate::report::{Report, si, us_text};
 use crate::server::Server;
 use crate::significance::Ratio;
-use falconer_cli::markdown_table;
+use falconer_host::table::markdown_table;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One service in a comparison.

@@ -4,7 +4,7 @@
 
 use crate::arrivals::count;
 use crate::report::{Report, us_text};
-use falconer_cli::parse_duration;
+use falconer_host::duration::parse_duration;
 use std::str::FromStr;
 
 /// The quantity that a condition tests. Times are in microseconds and rates are per second.

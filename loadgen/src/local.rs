@@ -9,8 +9,8 @@ use crate::progress::ProgressDisplay;
 use crate::report::Report;
 use crate::server::Server;
 use crate::spec::WorkloadSpec;
-use falconer_runtime::{CpuTopology, die_with_parent};
-use rustix::thread::{CpuSet, sched_setaffinity};
+use falconer_host::process::{self, die_with_parent};
+use falconer_host::topology::CpuTopology;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -49,9 +49,7 @@ pub struct LocalBench<'a> {
 }
 
 fn stay_on(cpus: &[usize]) -> Result<(), PlanError> {
-    let mut set = CpuSet::new();
-    cpus.iter().for_each(|cpu| set.set(*cpu));
-    sched_setaffinity(None, &set).map_err(|error| PlanError::Refused(format!("cannot set the CPU affinity: {error}")))
+    process::stay_on(cpus).map_err(|error| PlanError::Refused(format!("cannot set the CPU affinity: {error}")))
 }
 
 impl<'a> LocalBench<'a> {
@@ -115,6 +113,17 @@ impl<'a> LocalBench<'a> {
                 return Err(PlanError::ServerStart(last_lines.join(" ")));
             }
             std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Fails if the server has no setting `key`. A value that it rejects fails only the trial of that value.
+    pub fn check_key(&self, key: &str, value: &toml::Value) -> Result<(), PlanError> {
+        match self.start(&Settings::from([(key.into(), value.clone())])) {
+            Err(PlanError::ServerStart(output)) => match output.split_once("unknown key ") {
+                Some((_, key_and_hint)) => Err(PlanError::Refused(format!("--try: unknown setting {key_and_hint}"))),
+                None => Ok(()),
+            },
+            started => started.map(drop),
         }
     }
 

@@ -20,8 +20,8 @@ use crate::workload::{
     Discovery, DiscoveryShared, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock, Mix, MixPlan, Queue,
     Registry, Storm, TablePaths, Workload,
 };
-use falconer_runtime::config::Password;
-use falconer_runtime::raise_open_files;
+use falconer_client::Password;
+use falconer_host::process::raise_open_files;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};

@@ -9,7 +9,7 @@ use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::{Report, SATURATED_PERCENT, one_line, si, us_text};
-use falconer_cli::markdown_table;
+use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
 
 const PROJECTED_SHARDS: [u32; 5] = [4, 8, 16, 32, 64];

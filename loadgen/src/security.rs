@@ -1,10 +1,9 @@
 //! TLS and SASL for the connections to the servers.
 
-use crate::args::TargetArgs;
 use crate::server::Server;
-use falconer_cli::start_sasl;
-use falconer_client::{ClientStream, SessionError, SessionMachine};
-use falconer_runtime::config::SaslLogin;
+use falconer_client::blocking::login::start_sasl;
+use falconer_client::blocking::tls_options::TlsOptions;
+use falconer_client::{ClientStream, SaslLogin, SessionError, SessionMachine};
 use rustls::ClientConfig;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -12,16 +11,16 @@ use std::sync::Arc;
 /// The default is plaintext without SASL.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
-    tls: Option<Arc<ClientConfig>>,
+    pub tls: Option<Arc<ClientConfig>>,
     sasl: Option<SaslLogin>,
 }
 
 impl Security {
     /// Builds the settings from the command line and the client configuration file.
-    pub fn of(target: &TargetArgs) -> Result<Security, String> {
-        let access = target.tls.named_access().map_err(|error| error.to_string())?;
+    pub fn of(tls: &TlsOptions, sasl: Option<SaslLogin>) -> Result<Security, String> {
+        let access = tls.named_access().map_err(|error| error.to_string())?;
         let tls = access.tls_config().map_err(|error| error.to_string())?;
-        Ok(Security { tls, sasl: target.sasl.clone().or(access.sasl) })
+        Ok(Security { tls, sasl: sasl.or(access.sasl) })
     }
 
     /// Wraps a new `socket` to `server`.

@@ -2,25 +2,19 @@
 
 use crate::security::Security;
 use crate::server::Server;
+use falconer_client::blocking::four_letters;
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 
 /// Metric values by name.
 pub type ServerMetrics = BTreeMap<String, f64>;
 
 fn query(server: &Server, security: &Security, request: &[u8]) -> Option<String> {
     let socket = TcpStream::connect_timeout(&server.address, RESPONSE_TIMEOUT).ok()?;
-    socket.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
-    let mut stream = security.stream(socket, server).ok()?;
-    stream.send(&mut request.to_vec()).ok()?;
-    let mut response = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).ok()?;
-    Some(response)
+    four_letters::query(socket, security.tls.as_ref(), &server.host, request, RESPONSE_TIMEOUT).ok()
 }
 
 /// Sends a four-letter command. Returns `None` if the server does not respond or the command is not whitelisted.

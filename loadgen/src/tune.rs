@@ -12,8 +12,7 @@ use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::si;
 use crate::significance::Ratio;
-use falconer_cli::markdown_table;
-use falconer_runtime::config::SETTINGS;
+use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
 
 /// The search keeps a change only if it raises the rate by this factor.
@@ -47,7 +46,8 @@ impl Knob {
     /// Parses `KEY=VALUE,VALUE`. A value that is not valid TOML is a string.
     pub fn parse(text: &str) -> Result<Knob, String> {
         let (key, values) = text.split_once('=').ok_or("expected KEY=VALUE,VALUE, such as threads.shards=2,4")?;
-        if SETTINGS.iter().all(|setting| setting.key != key) {
+        let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !key.split_once('.').is_some_and(|(section, name)| [section, name].into_iter().all(is_name)) {
             return Err(format!("unknown setting {key:?}; expected a key of the settings reference, such as threads.shards"));
         }
         let value = |text: &str| text.parse::<toml::Value>().unwrap_or_else(|_| text.into());
@@ -58,7 +58,7 @@ impl Knob {
         let mut shards = vec![cpus / 4, cpus / 2];
         shards.retain(|count| *count > 0);
         let shards = Knob { key: "threads.shards".into(), values: shards.into_iter().map(|count| (count as i64).into()).collect() };
-        [shards].into_iter().chain(KNOBS.map(|text| Knob::parse(text).expect("the setting exists"))).collect()
+        [shards].into_iter().chain(KNOBS.map(|text| Knob::parse(text).expect("the syntax is valid"))).collect()
     }
 }
 
@@ -145,6 +145,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         return Err(PlanError::Refused(format!("--output {}: expected a file in an existing directory", options.output.display())));
     }
     let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
+    options.knobs.iter().try_for_each(|knob| bench.check_key(&knob.key, &knob.values[0]))?;
     let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
     if saturated.ops == 0 {
         return Err(PlanError::Refused(format!("the workload {} completed no operations, so there is no rate to tune", workload.0)));
@@ -250,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn only_existing_settings_are_searched() {
+    fn a_knob_needs_a_section_and_values() {
         assert_eq!(Knob::defaults(8)[0].values, [2.into(), 4.into()]);
-        assert!(Knob::parse("threads.shard=1").is_err() && Knob::parse("threads.shards").is_err());
+        assert!(Knob::parse("shards=1").is_err() && Knob::parse("threads.shards").is_err());
     }
 }

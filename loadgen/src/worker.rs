@@ -15,7 +15,7 @@ use crate::security::Security;
 use crate::server::Server;
 use crate::stats::{Tally, ThreadTime};
 use crate::workload::{Ledger, Workload};
-use falconer_runtime::config::Password;
+use falconer_client::Password;
 use mio::{Events, Poll, Token};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};

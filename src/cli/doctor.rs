@@ -3,6 +3,8 @@
 //!
 //! Changes no system setting. The only file it writes is a temporary one, which it removes.
 
+pub use falconer_host::disk::durable_writes;
+
 use crate::Exit;
 use crate::output::print;
 use crate::table::aligned;
@@ -11,17 +13,12 @@ use falconer_runtime::config::Config;
 use falconer_runtime::probe;
 use falconer_runtime::resources::{ResourcePlan, SystemLimits};
 use falconer_runtime::{EPOLL_COST, Machine, ThreadPlacement, locked_memory};
-use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::limits::BLOCK_BYTES;
 use hdrhistogram::Histogram;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Size of the test file. Like a log segment, it is filled first and then overwritten in place.
-const TEST_FILE_BYTES: u64 = 4 << 20;
 /// A lower open file limit restricts the number of clients.
 const OPEN_FILES_WANTED: u64 = 10_000;
 /// Thresholds for the p99 latency of durable writes: advice above `SLOW`, bad above `VERY_SLOW`.
@@ -197,18 +194,6 @@ fn check_swap(swappiness: u64) -> DoctorFinding {
     }
 }
 
-/// Times durable block writes to a temporary file in `dir` for the duration `length`. Returns whether `O_DIRECT` was used, and the
-/// latencies in nanoseconds.
-pub fn durable_writes(dir: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
-    // The process id keeps the name unique, so that removing the file is safe.
-    let path = dir.join(format!("falconer-doctor-{}.tmp", std::process::id()));
-    let result = time_writes(&path, length);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => result.and(Err(error)),
-        _ => result,
-    }
-}
-
 /// Checks the file system, write cache and durable write latency of the disk that holds `dir`.
 fn check_disk(dir: &Path, length: Duration) -> Vec<DoctorFinding> {
     let metadata = match fs::metadata(dir) {
@@ -273,42 +258,6 @@ fn write_cache(device: u64) -> Option<DoctorFinding> {
     })
 }
 
-/// Writes blocks to a new file one at a time with `O_DSYNC`. Returns whether `O_DIRECT` was used, and the latencies in nanoseconds.
-fn time_writes(path: &Path, length: Duration) -> io::Result<(bool, Histogram<u64>)> {
-    let (file, direct) = open_test_file(path)?;
-    let block = AlignedBuf::with_capacity(BLOCK_BYTES);
-    for offset in (0..TEST_FILE_BYTES).step_by(BLOCK_BYTES) {
-        file.write_all_at(&block, offset)?;
-    }
-    let mut latencies = Histogram::new_with_bounds(1000, 60_000_000_000, 3).expect("constant bounds");
-    let (begin, mut offset) = (Instant::now(), 0);
-    while begin.elapsed() < length {
-        let start = Instant::now();
-        file.write_all_at(&block, offset)?;
-        latencies.saturating_record(start.elapsed().as_nanos() as u64);
-        offset = (offset + BLOCK_BYTES as u64) % TEST_FILE_BYTES;
-    }
-    Ok((direct, latencies))
-}
-
-/// Creates the test file with `O_DSYNC`, and with `O_DIRECT` if the file system supports it. Returns whether it does.
-fn open_test_file(path: &Path) -> io::Result<(File, bool)> {
-    let open = |flags| OpenOptions::new().write(true).create_new(true).mode(0o600).custom_flags(flags).open(path);
-    match open(libc::O_DSYNC | libc::O_DIRECT) {
-        Ok(file) => match file.write_all_at(&AlignedBuf::with_capacity(BLOCK_BYTES), 0) {
-            Ok(()) => return Ok((file, true)),
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => fs::remove_file(path)?,
-            Err(error) => return Err(error),
-        },
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => match fs::remove_file(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        },
-        Err(error) => return Err(error),
-    }
-    Ok((open(libc::O_DSYNC)?, false))
-}
-
 fn check_write_latency(latencies: &Histogram<u64>) -> DoctorFinding {
     let at = |quantile| Duration::from_nanos(latencies.value_at_quantile(quantile));
     let (p50, p99, max) = (at(0.5), at(0.99), Duration::from_nanos(latencies.max()));
@@ -357,16 +306,6 @@ mod tests {
             check_write_latency(&latencies).verdict
         };
         assert_eq!([all(1), all(10), all(100)], [DoctorVerdict::Good, DoctorVerdict::Advice, DoctorVerdict::Bad]);
-    }
-
-    #[test]
-    fn write_latency_is_measured() {
-        let dir = tempfile::tempdir().unwrap();
-        let (begin, length) = (Instant::now(), Duration::from_millis(100));
-        let (_, latencies) = time_writes(&dir.path().join("trial"), length).unwrap();
-        let sum = latencies.mean() * latencies.len() as f64;
-        // Apart from preparing the file, nearly all the time is spent in timed writes.
-        assert!(sum > 50e6 && sum < begin.elapsed().as_nanos() as f64 * 1.01, "{sum} ns in {:?}", begin.elapsed());
     }
 
     #[test]

@@ -5,7 +5,6 @@
 // Output goes through `CommandOutput` and `stderr_line!`, which escape control characters.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
-mod access;
 mod backup;
 mod batch_reader;
 mod certs;
@@ -14,7 +13,6 @@ mod commands;
 mod connection;
 mod digest;
 pub mod doctor;
-mod duration;
 mod ensemble;
 mod ensemble_files;
 mod error;
@@ -23,14 +21,12 @@ mod import;
 mod import_source;
 mod imported;
 mod input;
-mod login;
 mod manual;
 mod mirror;
 mod new_data_dir;
 mod output;
 mod overview;
 mod parents;
-mod path;
 mod private_files;
 mod progress;
 mod recipes;
@@ -43,7 +39,6 @@ mod survivor;
 mod table;
 mod takeover;
 mod tls_check;
-mod tls_options;
 mod top;
 mod transfer;
 mod typed_flags;
@@ -58,6 +53,7 @@ pub use digest::{Digest, run as digest};
 pub use doctor::{Doctor, run as doctor};
 pub use ensemble::{Ensemble, run as ensemble};
 pub use export::{Export, run as export};
+pub use falconer_client::blocking::error::Exit;
 pub use import::{Import, run as import};
 pub use login::SaslClientExchange;
 pub use manual::{Completions, Man, completions, man};
@@ -73,41 +69,18 @@ pub use tls_check::{TlsCommand, run as tls};
 pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
-// Shared with the load generator.
 #[doc(hidden)]
-pub use {duration::parse_duration, login::start_sasl, table::markdown_table};
+pub use {duration::parse_duration, falconer_host::table::markdown_table, login::start_sasl};
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
 use commands::with_two_dashes;
 use error::CliError;
+use falconer_client::blocking::{access, login, tls_options};
+use falconer_client::path;
+use falconer_host::duration;
 use falconer_runtime::logging::stderr_line;
 use overview::definition;
-
-/// Exit codes. Scripts and service managers rely on the numbers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum Exit {
-    /// The command succeeded, or the server stopped on request.
-    Clean = 0,
-    /// The operation failed, for example because a node does not exist or a port is in use.
-    Failed = 1,
-    /// The command line or the configuration is invalid. Retrying will not help.
-    Usage = 2,
-    /// Stored data is corrupt. An operator must intervene.
-    Corrupt = 3,
-    /// A disk read or write failed. The process stops immediately, without retrying.
-    Disk = 4,
-    /// No server responded, the session was lost, or a lock was not acquired in time. Retrying may help.
-    /// A request in flight may or may not have been applied.
-    Unavailable = 75,
-}
-
-impl From<Exit> for std::process::ExitCode {
-    fn from(exit: Exit) -> std::process::ExitCode {
-        std::process::ExitCode::from(exit as u8)
-    }
-}
 
 /// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]

@@ -13,9 +13,10 @@ mod tests;
 use crate::admin::threads::{APPLY_THREAD, thread_name};
 use crate::config::{Config, Pinning, PipelinePlacement, ThreadsConfig};
 use crate::os::machine::{CpuAccess, HardwareThread, Machine};
-use crate::os::topology::{CpuTopology, counted, cpu_list, cpu_ranges};
+use crate::os::topology::CpuTopology;
 use cores::PhysicalCore;
 use counts::ThreadCounts;
+use falconer_host::cpu_list::{counted, cpu_list, cpu_ranges};
 use problems::PlacementProblems;
 use std::fmt;
 

@@ -8,11 +8,11 @@ use crate::admin::membership::{self, ListedServer};
 use crate::admin::status::ServerStatus;
 use crate::peer_queries::PeerResponse;
 use falconer_auth::tls::meaning;
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use falconer_client::blocking::four_letters::query;
+use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::thread;
@@ -21,8 +21,6 @@ use std::time::{Duration, Instant};
 const CLIENT_PORT: u16 = 2181;
 /// Round trips after connecting: a TLS handshake, the command, and the server's own query to its peers.
 const ROUND_TRIPS: u32 = 4;
-/// Limit of a response; no valid one is this large.
-const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// Connection options for a survey.
 #[derive(Clone)]
@@ -193,15 +191,11 @@ pub fn four_letters(address: &str, question: &[u8], deadline: Instant, survey_op
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let full = if has_port { address.to_owned() } else { format!("{address}:{CLIENT_PORT}") };
     let started = Instant::now();
-    let mut stream = connect(&full, left()?)?;
+    let stream = connect(&full, left()?)?;
     // Connecting takes one round trip, so a distant server gets that much longer for each of the others.
     let timeout = left().unwrap_or_default() + ROUND_TRIPS * started.elapsed();
-    stream.set_write_timeout(Some(timeout))?;
-    stream.set_read_timeout(Some(timeout))?;
-    let Some(config) = &survey_options.tls else { return exchange(&mut stream, question) };
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-    exchange(&mut StreamOwned::new(ClientConnection::new(config.clone(), name).map_err(io::Error::other)?, stream), question)
+    query(stream, survey_options.tls.as_ref(), host, question, timeout)
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.
@@ -216,15 +210,6 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
         }
     }
     Err(failure)
-}
-
-fn exchange(stream: &mut (impl Read + Write), question: &[u8]) -> io::Result<String> {
-    stream.write_all(question)?;
-    let mut answer = Vec::new();
-    match stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut answer) {
-        Err(error) if !matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => Err(error),
-        _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
-    }
 }
 
 #[cfg(test)]

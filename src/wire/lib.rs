@@ -16,6 +16,8 @@ pub mod marks;
 pub mod members;
 pub mod operation;
 #[doc(hidden)]
+pub mod path;
+#[doc(hidden)]
 pub mod prefetch;
 pub mod raw_batch;
 pub mod record;

@@ -2,7 +2,7 @@
 //! as the JSON report.
 
 use super::{Report, us_text};
-use falconer_cli::markdown_table;
+use falconer_host::table::markdown_table;
 use std::fmt::Write;
 
 /// Formats one CSV line per second.

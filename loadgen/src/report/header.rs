@@ -5,7 +5,7 @@ use crate::clock::now_ns;
 use crate::control::ControlClient;
 use crate::server::Server;
 use crate::server_metrics::four_letters;
-use falconer_cli::doctor::durable_writes;
+use falconer_host::disk::durable_writes;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Plain-text reports: a full screen, or a one-line summary.
 
 use super::{LatencySummary, Report, curve_rows};
-use falconer_cli::markdown_table;
+use falconer_host::table::markdown_table;
 use falconer_wire::code::Code;
 use std::fmt::Write;
 

@@ -9,8 +9,7 @@ use crate::connection::WorkerConnection;
 use crate::failure::{DisconnectCause, WorkerError};
 use crate::operation::Session;
 use crate::workload::Workload;
-use falconer_client::SessionError;
-use falconer_runtime::config::Password;
+use falconer_client::{Password, SessionError};
 use mio::Token;
 
 /// Maximum concurrent handshakes at startup, because servers have short accept queues.

@@ -1,21 +1,18 @@
 //! Drives a session over a non-blocking socket. The caller's thread sends requests. A reader thread receives replies, sends pings, and
 //! resumes the session on another server when the connection breaks.
 
-use super::dial::Dialer;
 use super::{OwnedReply, SessionEvent};
 use crate::error::CliError;
 use crate::path;
+use falconer_client::blocking::dial::{Dialer, RECONNECT_PAUSE, wait_until_ready};
 use falconer_client::{ClientReply, ClientStream, Incoming, SessionMachine};
 use falconer_wire::request::Request;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::PollFlags;
 use std::io::ErrorKind;
 use std::net::{Shutdown, TcpStream};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-
-/// Delay between passes over the server list.
-pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Identifies the call that a request belongs to, so that a late reply to an abandoned call is ignored.
 pub(super) type CallId = u64;
@@ -220,9 +217,4 @@ impl SessionDriver {
         }
         None
     }
-}
-
-/// Returns false if `timeout` passes first. A signal ends the wait early.
-pub(super) fn wait_until_ready(socket: &TcpStream, direction: PollFlags, timeout: Duration) -> bool {
-    poll(&mut [PollFd::new(socket, direction)], Timespec::try_from(timeout).ok().as_ref()) != Ok(0)
 }

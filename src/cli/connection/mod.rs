@@ -3,18 +3,17 @@
 //!
 //! The caller's requests are never retried: a lost reply is returned as an error and the caller decides what to do.
 
-mod dial;
 mod driver;
-mod feed;
 mod options;
 
-pub use feed::{ConsumerError, FeedConsumer, FeedOptions};
+pub use falconer_client::{ConsumerError, FeedConsumer, FeedOptions};
 pub use options::ConnectOptions;
 
 use crate::access::ClientSettings;
 use crate::error::CliError;
-use dial::Dialer;
 use driver::{CallId, ReaderMessage, SessionDriver};
+use falconer_client::address::split_chroot;
+use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::{ClientReply, PendingRequest};
 use falconer_runtime::survey::{Survey, SurveyOptions, survey};
 use falconer_wire::code::Code;
@@ -32,8 +31,6 @@ use std::time::{Duration, Instant};
 const PROGRESS_BYTES: u64 = 4096;
 /// Maximum number of requests in flight. Servers throttle a connection above a thousand.
 pub const WINDOW: usize = 256;
-/// Timeout for the reply to closeSession.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The lowest request size limit that a server can have.
 const FRAME_BYTES_MIN: usize = 1024;
 
@@ -77,12 +74,6 @@ impl OwnedReply {
             code => Err(CliError::refused(self.to.opcode, code, path)),
         }
     }
-}
-
-/// Splits `HOST:PORT,...[/CHROOT]`. The chroot is empty or starts with `/`.
-fn split_chroot(address: &str) -> (&str, &str) {
-    let (servers, chroot) = address.split_at(address.find('/').unwrap_or(address.len()));
-    (servers, chroot.trim_end_matches('/'))
 }
 
 /// A client session, which may span several TCP connections.

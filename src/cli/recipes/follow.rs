@@ -196,10 +196,10 @@ pub(super) fn feed_error(error: ConsumerError, has_checkpoint: bool) -> CliError
     match error {
         ConsumerError::Invalid(why) => CliError::Usage(why),
         ConsumerError::Unreachable(why) => CliError::NoServer(why),
-        ConsumerError::Rejected(why) => CliError::Failed(why),
         ConsumerError::PositionLost(why) => {
             let first = if has_checkpoint { "delete the checkpoint and " } else { "" };
             CliError::Gone(format!("{why}; to continue from the current nodes, {first}use --from snapshot"))
         }
+        error => CliError::Failed(error.to_string()),
     }
 }

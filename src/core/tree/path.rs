@@ -3,11 +3,11 @@
 //! A path is an absolute, `/`-separated UTF-8 string without a trailing slash; `/` alone is the root. Only the client's frame size limits
 //! its length. Paths are never normalized: an invalid path matches no node.
 
+pub use falconer_wire::path::{ROOT, validate};
+
 use falconer_wire::limits::REMOVE_NODES_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The root.
-pub const ROOT: &str = "/";
 /// The node that holds the ensemble's membership.
 pub const CONFIG: &str = "/zookeeper/config";
 
@@ -35,31 +35,8 @@ impl<'p> HashedPath<'p> {
     }
 }
 
-/// Returns whether ZooKeeper's `PathUtils.validatePath` accepts `path`.
-///
-/// It rejects a missing leading slash, a trailing slash, empty components, `.` and `..`, control characters, private-use characters and
-/// UTF-16 surrogates, and therefore every character outside the Basic Multilingual Plane.
-pub fn validate(path: &str) -> bool {
-    let Some(rest) = path.strip_prefix('/') else { return false };
-    rest.is_empty() || is_plain(path.as_bytes()) || rest.split('/').all(valid_component)
-}
-
-/// Branch-free fast path for nearly all paths: printable ASCII with no component that is empty or starts with a dot.
-fn is_plain(path: &[u8]) -> bool {
-    let is_odd = |(before, byte): (&u8, &u8)| !(b' '..=b'~').contains(byte) | (*before == b'/') & matches!(byte, b'/' | b'.');
-    !path.iter().zip(&path[1..]).fold(path.ends_with(b"/"), |any, pair| any | is_odd(pair))
-}
-
 fn last_slash(path: &str) -> Option<usize> {
     memchr::memrchr(b'/', path.as_bytes())
-}
-
-fn valid_component(component: &str) -> bool {
-    !matches!(component, "" | "." | "..") && component.chars().all(valid_char)
-}
-
-fn valid_char(c: char) -> bool {
-    !matches!(c, '\u{0}'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..='\u{ffff}' | '\u{10000}'..)
 }
 
 /// Returns the parent path (`/` for `/a`), or `None` for the root and for a string without a slash.
@@ -112,41 +89,6 @@ pub fn sequential_suffix(creates: i32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_rules_are_those_of_zookeeper() {
-        let good = ["/", "/a", "/a/b", "/...", "/a..", "/.a", "/a b", "/\u{a0}", "/\u{d7ff}", "/\u{f900}", "/\u{ffef}", "/\u{7e}", "/ä/漢"];
-        let bad = [
-            "",
-            "a",
-            "a/b",
-            "/a/",
-            "//",
-            "//a",
-            "/a//b",
-            "/.",
-            "/..",
-            "/a/.",
-            "/a/..",
-            "/./a",
-            "/../a",
-            "/\u{0}",
-            "/a\u{0}",
-            "/\u{1}",
-            "/\u{1f}",
-            "/\u{7f}",
-            "/\u{9f}",
-            "/\u{e000}",
-            "/\u{f8ff}",
-            "/\u{fff0}",
-            "/\u{fffd}",
-            "/\u{ffff}",
-            "/\u{10000}",
-            "/😀",
-        ];
-        assert_eq!(good.iter().find(|p| !validate(p)), None);
-        assert_eq!(bad.iter().find(|p| validate(p)), None);
-    }
 
     #[test]
     fn paths_split_at_the_last_slash() {

@@ -10,12 +10,9 @@ use super::values::parse_list;
 use crate::os::user::{own_uid, user_name};
 use falconer_auth::principals::PrincipalMapper;
 use falconer_auth::sasl::SaslUsers;
+use falconer_client::config::password::is_open;
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-
-/// File mode bits for users other than the owner and the group.
-const OTHERS: u32 = 0o007;
 
 /// The `auth` section.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -138,11 +135,6 @@ fn builtin_property(name: &str) -> Option<String> {
 /// Describes a file for which [`is_open`] is true, with the remedy. This is only a warning, because container platforms mount secrets so.
 fn exposure(file: &Path) -> String {
     format!("is accessible to all users; run `chmod o= {}`", file.display())
-}
-
-/// Whether users other than the owner and the group have any permission on `file`.
-pub fn is_open(file: &Path) -> bool {
-    std::fs::metadata(file).is_ok_and(|about| about.permissions().mode() & OTHERS != 0)
 }
 
 /// Collects the authentication keys of a zoo.cfg that must be interpreted together.

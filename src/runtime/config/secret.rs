@@ -3,6 +3,8 @@
 //!
 //! While a file with the same name plus `.old` exists, its secret is accepted from peers too. This allows a rolling rotation.
 
+pub use falconer_client::Password;
+
 use super::error::{ConfigError, ConfigLocation};
 use std::fmt;
 use std::os::unix::fs::PermissionsExt;
@@ -14,22 +16,6 @@ const BYTES_MIN: usize = 32;
 const BYTES_MAX: usize = 4096;
 /// File mode bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
-
-/// A password, or other text that may contain one. It is empty if there is none. It has no `Display`, and `Debug` omits it.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Password(pub String);
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "(none)" } else { "(set)" })
-    }
-}
-
-impl From<String> for Password {
-    fn from(text: String) -> Password {
-        Password(text)
-    }
-}
 
 /// A shared secret, without the file's trailing line endings.
 #[derive(Clone, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use super::error::{ConfigError, ConfigLocation};
 use super::setting::RawSettingValue;
 use super::settings::SETTINGS;
 use super::spelling::nearest;
+use super::text_file::{line_of, mistake};
 use super::{toml_rates, toml_servers};
 use std::path::Path;
 use toml::de::{DeTable, DeValue};
@@ -45,12 +46,6 @@ pub(super) fn apply(text: &str, file: &Path, builder: &mut ConfigBuilder) -> Res
     Ok(())
 }
 
-/// Converts a TOML parse error into a one-line error with its location.
-pub fn mistake(text: &str, file: &Path, error: &toml::de::Error) -> ConfigError {
-    let place = ConfigLocation::line(file, line_of(text, error.span().map_or(0, |span| span.start)));
-    ConfigError::Syntax { place, what: error.message().replace('\n', ", ") }
-}
-
 fn given<'a>(value: &'a DeValue<'a>) -> RawSettingValue<'a> {
     match value {
         DeValue::String(text) => RawSettingValue::String(text),
@@ -58,9 +53,4 @@ fn given<'a>(value: &'a DeValue<'a>) -> RawSettingValue<'a> {
         DeValue::Boolean(on) => RawSettingValue::Boolean(*on),
         _ => RawSettingValue::Other,
     }
-}
-
-/// Returns the 1-based number of the line that contains byte offset `at`.
-fn line_of(text: &str, at: usize) -> usize {
-    1 + text.as_bytes()[..at.min(text.len())].iter().filter(|&&b| b == b'\n').count()
 }

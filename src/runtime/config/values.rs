@@ -1,17 +1,14 @@
 //! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the settings table describes what is valid.
 
+pub(super) use super::jaas::strip_file_scheme;
+
 use super::Pinning;
-use crate::os::topology::parse_cpu_list;
+use falconer_host::cpu_list::parse_cpu_list;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
 pub(super) fn parse_path(text: &str) -> Option<PathBuf> {
     (!text.is_empty() && !text.contains('\0')).then(|| PathBuf::from(text))
-}
-
-/// Returns the path of a `file:` URL, which Java accepts for JAAS files and keytabs. Any other text is returned unchanged.
-pub(super) fn strip_file_scheme(text: &str) -> &str {
-    text.strip_prefix("file://").or_else(|| text.strip_prefix("file:")).unwrap_or(text)
 }
 
 /// Splits a comma-separated list, dropping empty items.

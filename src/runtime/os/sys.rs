@@ -1,11 +1,14 @@
 //! Thin wrappers of system calls: eventfd, CPU affinity, resource limits, priorities, memory release and signals to child processes.
 
+pub use falconer_host::process::{
+    allowed_cpus, background_cpus, confine_background_threads, cpu_set, die_with_parent, raise_open_files, stay_on,
+};
+
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command};
+use std::process::Child;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -63,51 +66,6 @@ static WERE_HUGE_PAGES_ALLOWED: OnceLock<bool> = OnceLock::new();
 pub(crate) fn allow_huge_pages() -> bool {
     // SAFETY: a plain system call without pointers.
     WERE_HUGE_PAGES_ALLOWED.get() == Some(&true) && unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 0, 0, 0, 0) } == 0
-}
-
-/// The affinity of the process before [`confine_background_threads`].
-static INITIAL_CPUS: OnceLock<Vec<usize>> = OnceLock::new();
-
-/// Returns the CPUs that this process may run on, in order, regardless of how it has pinned its threads. Empty on failure.
-pub fn allowed_cpus() -> Vec<usize> {
-    INITIAL_CPUS.get().cloned().unwrap_or_else(background_cpus)
-}
-
-/// Restricts the calling thread, which is the main one, and so every thread that it starts later.
-pub(crate) fn confine_background_threads(cpus: &[usize]) -> io::Result<()> {
-    INITIAL_CPUS.get_or_init(background_cpus);
-    stay_on(cpus)
-}
-
-/// Returns the CPUs of the main thread, in order. Empty on failure.
-pub(crate) fn background_cpus() -> Vec<usize> {
-    let mut set = cpu_set(&[]);
-    // SAFETY: the kernel writes at most the given size.
-    let failed = unsafe { libc::sched_getaffinity(libc::getpid(), size_of::<libc::cpu_set_t>(), &raw mut set) } != 0;
-    if failed {
-        return Vec::new();
-    }
-    // SAFETY: the index is below the size of the set.
-    (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
-}
-
-/// Returns the set of these CPUs in the kernel's format.
-pub(crate) fn cpu_set(cpus: &[usize]) -> libc::cpu_set_t {
-    // SAFETY: the set is an array of integers, so all zeros is valid.
-    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the index is below the size of the set.
-    cpus.iter().filter(|cpu| **cpu < libc::CPU_SETSIZE as usize).for_each(|cpu| unsafe { libc::CPU_SET(*cpu, &mut set) });
-    set
-}
-
-/// Restricts the calling thread to these CPUs.
-pub fn stay_on(cpus: &[usize]) -> io::Result<()> {
-    let set = cpu_set(cpus);
-    // SAFETY: the kernel reads at most the given size.
-    match unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &raw const set) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }
 
 /// A set of NUMA nodes in the kernel's format, and the size argument that goes with it.
@@ -234,15 +192,6 @@ pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<bool> 
     }
 }
 
-/// Raises the soft limit on open files to the hard limit, since each client needs a descriptor. Returns the resulting soft limit.
-pub fn raise_open_files() -> u64 {
-    let ResourceLimit { soft, hard } = open_files();
-    let wanted = libc::rlimit { rlim_cur: hard, rlim_max: hard };
-    // SAFETY: the kernel reads one rlimit.
-    let failed = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const wanted) } != 0;
-    if failed { soft } else { hard }
-}
-
 /// Grows the descriptor table to `count` entries. In a multithreaded process each doubling of the table stalls the accepting thread until
 /// all CPUs have released the old one. A failure only brings back those stalls.
 pub fn reserve_descriptors(count: u64) {
@@ -292,24 +241,6 @@ pub(crate) fn release_memory_eagerly() {
 pub fn release_own_pages() {
     // SAFETY: as above.
     unsafe { libmimalloc_sys::mi_collect(false) }
-}
-
-/// Makes the kernel kill the process that `command` spawns when the spawning thread exits, for any reason.
-pub fn die_with_parent(command: &mut Command) {
-    let parent = std::process::id();
-    // SAFETY: between fork and exec only prctl and getppid are called, which are safe there.
-    unsafe {
-        command.pre_exec(move || {
-            if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
-                return Err(io::Error::last_os_error());
-            }
-            // The parent may have exited before the prctl call.
-            if libc::getppid() as u32 != parent {
-                return Err(io::ErrorKind::BrokenPipe.into());
-            }
-            Ok(())
-        });
-    }
 }
 
 /// Returns the available and total bytes of the file system that contains `directory`.

@@ -8,7 +8,7 @@ use super::counts::ThreadCounts;
 use super::problems::PlacementProblems;
 use crate::config::Config;
 use crate::os::machine::{CpuAccess, Machine};
-use crate::os::topology::{counted, cpu_list};
+use falconer_host::cpu_list::{counted, cpu_list};
 use std::net::IpAddr;
 
 /// On a smaller machine, clients, the kernel and the background threads compete for the same cores as the event loops.

@@ -33,3 +33,14 @@ pub fn is_toml(path: &Path, text: &str) -> bool {
     let has_section = text.lines().any(|line| line.trim_start().starts_with('['));
     path.extension().is_some_and(|e| e.eq_ignore_ascii_case("toml")) || has_section && !java_properties(text).contains_key("dataDir")
 }
+
+/// Converts a TOML parse error into a one-line error with its location.
+pub fn mistake(text: &str, file: &Path, error: &toml::de::Error) -> ConfigError {
+    let place = ConfigLocation::line(file, line_of(text, error.span().map_or(0, |span| span.start)));
+    ConfigError::Syntax { place, what: error.message().replace('\n', ", ") }
+}
+
+/// Returns the 1-based number of the line that contains byte offset `at`.
+pub fn line_of(text: &str, at: usize) -> usize {
+    1 + text.as_bytes()[..at.min(text.len())].iter().filter(|&&b| b == b'\n').count()
+}

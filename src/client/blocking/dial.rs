@@ -1,11 +1,11 @@
 //! Connects to one of several servers and opens or resumes a session there.
 
-use crate::access::ClientSettings;
-use crate::error::CliError;
-use crate::login::start_sasl;
-use crate::tls_options::host;
-use falconer_client::{ClientStream, SessionError, SessionMachine};
-use falconer_runtime::config::SaslLogin;
+use super::access::ClientSettings;
+use super::error::CliError;
+use super::login::start_sasl;
+use crate::address::host;
+use crate::{ClientStream, SaslLogin, SessionError, SessionMachine};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::ClientConfig;
 use std::io::{self, ErrorKind, Read};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -13,9 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 2181;
+/// Delay between passes over the server list.
+pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// Timeout for the reply to closeSession.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Server addresses and the TLS and SASL settings for connecting to them.
-pub(super) struct Dialer {
+pub struct Dialer {
     pub servers: Vec<String>,
     /// `None` for plaintext.
     pub tls: Option<Arc<ClientConfig>>,
@@ -103,4 +107,9 @@ impl Dialer {
         stream.socket().set_nonblocking(true).map_err(HandshakeError::Io)?;
         Ok(stream)
     }
+}
+
+/// Returns false if `timeout` passes first. A signal ends the wait early.
+pub fn wait_until_ready(socket: &TcpStream, direction: PollFlags, timeout: Duration) -> bool {
+    poll(&mut [PollFd::new(socket, direction)], Timespec::try_from(timeout).ok().as_ref()) != Ok(0)
 }

@@ -3,14 +3,12 @@
 //! It has no thread and does I/O only while it is called. A position does not depend on a session, so every connection opens a new one, and
 //! an application that stays away for longer than the session timeout loses nothing.
 
-use super::dial::Dialer;
-use super::driver::{RECONNECT_PAUSE, wait_until_ready};
-use super::{CLOSE_TIMEOUT, split_chroot};
-use crate::access::ClientSettings;
-use crate::error::CliError;
+use super::access::ClientSettings;
+use super::dial::{CLOSE_TIMEOUT, Dialer, RECONNECT_PAUSE, wait_until_ready};
+use super::error::CliError;
+use crate::address::split_chroot;
 use crate::path;
-use falconer_client::{ClientStream, FeedCursor, FeedEvent, Incoming, SessionMachine};
-use falconer_runtime::config::{SaslLogin, TlsSettings};
+use crate::{ClientStream, FeedCursor, FeedEvent, Incoming, SaslLogin, SessionMachine, TlsSettings};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{FeedError, FeedParams, FeedRequest, FeedStart};
 use rustix::event::PollFlags;
@@ -40,7 +38,8 @@ impl FeedOptions {
         FeedOptions::with_access(ClientSettings { server: servers.into(), ..ClientSettings::default() }, path)
     }
 
-    pub(crate) fn with_access(access: ClientSettings, path: &str) -> FeedOptions {
+    #[doc(hidden)]
+    pub fn with_access(access: ClientSettings, path: &str) -> FeedOptions {
         FeedOptions { access, path: path.into(), recursive: true, timeout: Duration::from_secs(10), requires_tls: false }
     }
 
@@ -73,7 +72,8 @@ impl FeedOptions {
     }
 
     /// Returns the path on the server, which includes the chroot.
-    pub(crate) fn full_path(&self) -> Result<String, ConsumerError> {
+    #[doc(hidden)]
+    pub fn full_path(&self) -> Result<String, ConsumerError> {
         let path = path::node(&self.path).map_err(|why| ConsumerError::Invalid(format!("{}: {why}", self.path)))?;
         let (_, chroot) = split_chroot(&self.access.server);
         Ok(if chroot.is_empty() { path } else { path::join(chroot, &path) })

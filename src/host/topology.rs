@@ -1,8 +1,9 @@
-//! Lists of CPUs, and a summary of the CPUs that this process may use. `machine` has the full layout.
+//! A summary of the CPUs that this process may use. `machine` has the full layout.
 
-use super::machine::{CpuAccess, Machine};
+use crate::cpu_list::{counted, cpu_list};
+use crate::machine::{CpuAccess, HardwareThread, Machine};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// One hardware thread.
@@ -78,47 +79,22 @@ impl fmt::Display for CpuTopology {
     }
 }
 
-/// Formats a count with its noun: "1 shard", "2 shards".
-pub fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Formats CPU numbers: "CPU 3", "CPUs 0,2,4-7".
-pub fn cpu_list(cpus: &[usize]) -> String {
-    format!("{} {}", if cpus.len() == 1 { "CPU" } else { "CPUs" }, cpu_ranges(cpus))
-}
-
-/// Formats CPU numbers as the kernel does: "0,2,4-7".
-pub(crate) fn cpu_ranges(cpus: &[usize]) -> String {
-    let show = |run: &[usize]| if let [first, .., last] = run { format!("{first}-{last}") } else { run[0].to_string() };
-    cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect::<Vec<_>>().join(",")
-}
-
-/// Parses that format. Returns `None` for an empty list, a repeated CPU, or one that does not fit into an affinity mask.
-pub(crate) fn parse_cpu_list(text: &str) -> Option<Vec<usize>> {
-    let mut cpus = Vec::new();
-    for part in text.split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let (first, last) = (first.trim().parse::<usize>().ok()?, last.trim().parse::<usize>().ok()?);
-        if first > last || last >= libc::CPU_SETSIZE as usize || cpus.iter().any(|cpu| (first..=last).contains(cpu)) {
-            return None;
-        }
-        cpus.extend(first..=last);
+/// Assumes one node and one L3 cache per socket, and no other CPUs.
+impl From<&CpuTopology> for Machine {
+    fn from(topology: &CpuTopology) -> Machine {
+        let thread = |&Cpu { number, core, socket, interrupts }: &Cpu| HardwareThread {
+            number,
+            core,
+            cache: socket,
+            node: socket,
+            socket,
+            interrupts,
+            is_efficiency: false,
+            is_isolated: false,
+            access: CpuAccess::Allowed,
+        };
+        Machine { cpus: topology.cpus.iter().map(thread).collect(), quota: Some(topology.time).filter(|time| *time < topology.cpus.len()) }
     }
-    Some(cpus)
-}
-
-/// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some machines timer lines do too.
-pub(super) fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
-    let mut lines = text.lines();
-    let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
-    let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
-    for (name, counts) in lines.filter_map(|line| line.split_once(':')) {
-        if name.trim().parse::<u32>().is_ok() && !counts.contains("timer") {
-            sums.values_mut().zip(counts.split_whitespace()).for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
-        }
-    }
-    sums
 }
 
 #[cfg(test)]
@@ -143,12 +119,5 @@ mod tests {
         machine.cpus[7].interrupts = 1000;
         assert_eq!(machine.best_first(0)[..6], [3, 5, 1, 0, 2, 4]);
         assert_eq!(machine.to_string(), "12 CPUs on 6 physical cores in 2 sockets; busy with interrupts: CPUs 1,7");
-    }
-
-    #[test]
-    fn only_device_interrupts_are_counted() {
-        let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
-        assert_eq!(device_interrupts(text), BTreeMap::from([(0, 5), (2, 30)]));
-        assert!(device_interrupts("").is_empty());
     }
 }

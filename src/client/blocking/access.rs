@@ -2,9 +2,12 @@
 //!
 //! Flags and environment variables override it. A TOML file is rejected if it has unknown keys, or passwords that other users can read.
 
-use crate::error::CliError;
+use super::error::CliError;
+use crate::config::password::is_open;
+use crate::config::properties::java_properties;
+use crate::config::{jaas, text_file};
+use crate::{Password, SaslLogin, TlsError, TlsSettings};
 use falconer_auth::tls::KeyStore;
-use falconer_runtime::config::{self, Password, SaslLogin, TlsError, jaas};
 use rustls::ClientConfig;
 use serde::{Deserialize, Deserializer};
 use std::fmt;
@@ -17,14 +20,15 @@ pub struct ClientSettings {
     /// `HOST:PORT,...`, optionally followed by a chroot.
     pub server: String,
     /// True if the file sets `server`.
-    pub(crate) names_server: bool,
+    #[doc(hidden)]
+    pub names_server: bool,
     /// Admin port URLs, separated by commas, if the file sets them.
     pub http: Option<String>,
     /// Credentials such as `digest:user:password`.
     pub auth: Vec<String>,
     pub sasl: Option<SaslLogin>,
     /// Trust store and client certificate. TLS is used only if there is a trust store.
-    pub tls: config::TlsSettings,
+    pub tls: TlsSettings,
 }
 
 impl fmt::Debug for ClientSettings {
@@ -49,7 +53,7 @@ impl Default for ClientSettings {
             http: None,
             auth: Vec::new(),
             sasl: None,
-            tls: config::TlsSettings::default(),
+            tls: TlsSettings::default(),
         }
     }
 }
@@ -108,8 +112,8 @@ fn usage(error: impl fmt::Display) -> CliError {
 impl ClientSettings {
     /// Reads `file` in either format.
     pub fn read(file: &Path) -> Result<ClientSettings, CliError> {
-        let text = config::read(file).map_err(usage)?;
-        if config::is_toml(file, &text) { ClientSettings::from_toml(&text, file) } else { ClientSettings::from_properties(&text, file) }
+        let text = text_file::read(file).map_err(usage)?;
+        if text_file::is_toml(file, &text) { ClientSettings::from_toml(&text, file) } else { ClientSettings::from_properties(&text, file) }
     }
 
     /// Reads `falconer/client.toml` in the user's configuration directory, or returns the defaults if it does not exist.
@@ -124,9 +128,9 @@ impl ClientSettings {
 
     fn from_toml(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
         let ClientFile { server, http, auth, tls, sasl } =
-            toml::from_str(text).map_err(|error| usage(config::mistake(text, file, &error)))?;
+            toml::from_str(text).map_err(|error| usage(text_file::mistake(text, file, &error)))?;
         let has_secrets = !auth.is_empty() || tls.password.is_some() || sasl.password.is_some();
-        if has_secrets && config::is_open(file) {
+        if has_secrets && is_open(file) {
             let shown = file.display();
             return Err(usage(format!("{shown} contains passwords and is accessible to all users; run `chmod o= {shown}`")));
         }
@@ -139,7 +143,7 @@ impl ClientSettings {
         access.names_server = server.is_some();
         access.server = server.unwrap_or(access.server);
         access.http = http;
-        access.tls = config::TlsSettings {
+        access.tls = TlsSettings {
             trust: here(tls.trust),
             trust_password: Password(tls.trust_password.unwrap_or_default()),
             trust_password_file: here(tls.trust_password_file),
@@ -154,13 +158,13 @@ impl ClientSettings {
 
     /// Reads the properties of the Java client, with or without the prefix `zookeeper.`.
     fn from_properties(text: &str, file: &Path) -> Result<ClientSettings, CliError> {
-        let all = config::java_properties(text);
+        let all = java_properties(text);
         let get = |key: &str| all.get(&format!("zookeeper.{key}")).or(all.get(key)).filter(|value| !value.is_empty()).cloned();
         let equals = |key: &str, what: &str| get(key).is_some_and(|value| value.eq_ignore_ascii_case(what));
         let path = |key: &str| get(key).map(PathBuf::from);
         let mut access = ClientSettings::default();
         if equals("client.secure", "true") {
-            access.tls = config::TlsSettings {
+            access.tls = TlsSettings {
                 trust: path("ssl.trustStore.location"),
                 trust_password: Password(get("ssl.trustStore.password").unwrap_or_default()),
                 trust_password_file: path("ssl.trustStore.passwordPath"),
@@ -175,7 +179,7 @@ impl ClientSettings {
         }
         if let Some(logins) = path("java.security.auth.login.config").filter(|_| !equals("sasl.client", "false")) {
             let section = get("sasl.clientconfig").unwrap_or_else(|| "Client".into());
-            let login = jaas::client_login(&config::read(&logins).map_err(usage)?, &section);
+            let login = jaas::client_login(&text_file::read(&logins).map_err(usage)?, &section);
             access.sasl = Some(login.map_err(|why| usage(format!("{} {why}", logins.display())))?);
         }
         Ok(access)
@@ -256,7 +260,7 @@ mod tests {
         // As in Java, these two switches turn TLS and SASL off.
         let off = text.replace("secure=true", "secure=false") + "zookeeper.sasl.client=false\n";
         let nothing = read("client.properties", &off).unwrap();
-        assert_eq!((nothing.tls, nothing.sasl), (config::TlsSettings::default(), None));
+        assert_eq!((nothing.tls, nothing.sasl), (TlsSettings::default(), None));
     }
 
     #[test]

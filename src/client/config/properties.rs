@@ -8,7 +8,8 @@ pub fn java_properties(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Returns the line number, key and value of each property, in order. Every input is valid.
-pub(super) fn parse(text: &str) -> Vec<(usize, String, String)> {
+#[doc(hidden)]
+pub fn parse(text: &str) -> Vec<(usize, String, String)> {
     let property = |(line, text): (usize, String)| {
         let (key, value) = split(&text);
         (line, unescape(key), unescape(value))

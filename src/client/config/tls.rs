@@ -1,6 +1,6 @@
 //! TLS settings and the loading of their files, for the client port, peer links and the command line. Errors never contain a password.
 
-use super::secret::Password;
+use super::password::Password;
 use falconer_auth::tls::{self, ClientAuth, KeyStore, KeyStoreError, TlsAcceptor, TlsConfigError, TlsPolicy};
 use rustls::ClientConfig;
 use std::io;
@@ -124,7 +124,8 @@ impl TlsSettings {
     }
 
     /// Attributes `error` to the file or setting that caused it.
-    pub(super) fn attribute_error(&self, error: TlsConfigError) -> TlsError {
+    #[doc(hidden)]
+    pub fn attribute_error(&self, error: TlsConfigError) -> TlsError {
         let named = |file: &Option<PathBuf>| file.clone().unwrap_or_default();
         match error {
             TlsConfigError::NoKey if self.key.is_some() => TlsError::Content { file: named(&self.key), error },
@@ -137,7 +138,8 @@ impl TlsSettings {
     }
 
     /// Returns a world-readable file that contains an unencrypted private key, if there is one.
-    pub(super) fn world_readable_key(&self, files: &TlsFiles) -> Option<&Path> {
+    #[doc(hidden)]
+    pub fn world_readable_key(&self, files: &TlsFiles) -> Option<&Path> {
         let of = [(&self.certificate, &files.certificate), (&self.key, &files.key)];
         of.into_iter().find_map(|(file, bytes)| {
             let file = file.as_deref()?;

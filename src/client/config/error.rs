@@ -11,7 +11,8 @@ pub enum ConfigLocation {
 }
 
 impl ConfigLocation {
-    pub(super) fn line(file: &Path, line: usize) -> ConfigLocation {
+    #[doc(hidden)]
+    pub fn line(file: &Path, line: usize) -> ConfigLocation {
         ConfigLocation::Line { file: file.to_owned(), line }
     }
 }

@@ -1,8 +1,8 @@
 //! Parsing and manipulation of node paths. Trailing slashes are ignored; otherwise invalid paths are rejected before connecting.
 
-pub use falconer_core::tree::path::ROOT;
+pub use falconer_wire::path::ROOT;
 
-use falconer_core::tree::path::validate;
+use falconer_wire::path::validate;
 
 /// Parses a node path.
 pub fn node(text: &str) -> Result<String, String> {

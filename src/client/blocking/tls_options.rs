@@ -1,9 +1,11 @@
 //! The TLS options of the client commands.
 
-use crate::access::ClientSettings;
-use crate::error::CliError;
+pub use crate::address::host;
+
+use super::access::ClientSettings;
+use super::error::CliError;
+use crate::Password;
 use clap::Args;
-use falconer_runtime::config::Password;
 use rustls::ClientConfig;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -64,12 +66,6 @@ impl TlsOptions {
         }
         access
     }
-}
-
-/// Returns the host of `HOST:PORT`.
-pub fn host(server: &str) -> &str {
-    let host = server.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']')).map_or(server, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// Parses an option into a type that does not print.

@@ -2,9 +2,9 @@
 //!
 //! Detection never fails. Without information from the kernel, each CPU counts as its own core, on one node in one socket.
 
-use super::topology::{Cpu, CpuTopology, counted, cpu_list, device_interrupts, parse_cpu_list};
-use super::{cgroup, sys};
-use std::collections::BTreeSet;
+use crate::cpu_list::{counted, cpu_list, parse_cpu_list};
+use crate::{cgroup, process};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fmt, fs};
 
@@ -13,7 +13,7 @@ const EFFICIENCY_PERCENT: u64 = 85;
 
 /// How far this process may use a CPU.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CpuAccess {
+pub enum CpuAccess {
     /// In the affinity that the process was started with.
     Allowed,
     /// Outside that affinity, but a thread can be pinned to it.
@@ -24,7 +24,7 @@ pub(crate) enum CpuAccess {
 
 /// One online CPU. Cores and caches are identified by their lowest CPU number.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HardwareThread {
+pub struct HardwareThread {
     pub number: usize,
     pub core: usize,
     pub cache: usize,
@@ -41,14 +41,14 @@ pub(crate) struct HardwareThread {
 /// The online CPUs of a machine, as seen by one process.
 pub struct Machine {
     /// Ordered by number.
-    pub(crate) cpus: Vec<HardwareThread>,
+    pub cpus: Vec<HardwareThread>,
     /// The cgroup's CPU quota in whole CPUs, if it is less than the allowed CPUs.
-    pub(crate) quota: Option<usize>,
+    pub quota: Option<usize>,
 }
 
 impl Machine {
     pub fn detect() -> Machine {
-        let allowed = sys::allowed_cpus();
+        let allowed = process::allowed_cpus();
         let mut cpus = read_cpus(Path::new("/sys/devices"), &allowed, cgroup::cpuset());
         let interrupts = device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
         cpus.iter_mut().for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
@@ -56,50 +56,32 @@ impl Machine {
         Machine { cpus, quota }
     }
 
-    pub(crate) fn cpu(&self, number: usize) -> Option<&HardwareThread> {
+    pub fn cpu(&self, number: usize) -> Option<&HardwareThread> {
         self.cpus.iter().find(|cpu| cpu.number == number)
     }
 
     /// Returns the numbers of the CPUs that satisfy `predicate`.
-    pub(crate) fn numbers(&self, predicate: impl Fn(&HardwareThread) -> bool) -> Vec<usize> {
+    pub fn numbers(&self, predicate: impl Fn(&HardwareThread) -> bool) -> Vec<usize> {
         self.cpus.iter().filter(|cpu| predicate(cpu)).map(|cpu| cpu.number).collect()
     }
 
-    pub(crate) fn allowed(&self) -> Vec<usize> {
+    pub fn allowed(&self) -> Vec<usize> {
         self.numbers(|cpu| cpu.access == CpuAccess::Allowed)
     }
 
     /// Counts the distinct values of `key`.
-    pub(crate) fn count(&self, key: fn(&HardwareThread) -> usize) -> usize {
+    pub fn count(&self, key: fn(&HardwareThread) -> usize) -> usize {
         self.cpus.iter().map(key).collect::<BTreeSet<_>>().len()
     }
 
-    pub(crate) fn interrupts(&self, predicate: impl Fn(&HardwareThread) -> bool) -> u64 {
+    pub fn interrupts(&self, predicate: impl Fn(&HardwareThread) -> bool) -> u64 {
         self.cpus.iter().filter(|cpu| predicate(cpu)).map(|cpu| cpu.interrupts).sum()
     }
 
     /// Returns the CPUs whose core handles more than twice an even share of the interrupts.
-    pub(crate) fn interrupted(&self) -> Vec<usize> {
+    pub fn interrupted(&self) -> Vec<usize> {
         let (cores, total) = (self.count(|cpu| cpu.core) as u64, self.interrupts(|_| true));
         self.numbers(|cpu| self.interrupts(|other| other.core == cpu.core) * cores > 2 * total)
-    }
-}
-
-/// Assumes one node and one L3 cache per socket, and no other CPUs.
-impl From<&CpuTopology> for Machine {
-    fn from(topology: &CpuTopology) -> Machine {
-        let thread = |&Cpu { number, core, socket, interrupts }: &Cpu| HardwareThread {
-            number,
-            core,
-            cache: socket,
-            node: socket,
-            socket,
-            interrupts,
-            is_efficiency: false,
-            is_isolated: false,
-            access: CpuAccess::Allowed,
-        };
-        Machine { cpus: topology.cpus.iter().map(thread).collect(), quota: Some(topology.time).filter(|time| *time < topology.cpus.len()) }
     }
 }
 
@@ -170,6 +152,19 @@ fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>) -> V
     online.iter().map(read).collect()
 }
 
+/// Sums device interrupts per CPU from /proc/interrupts. Device lines start with a number; on some machines timer lines do too.
+fn device_interrupts(text: &str) -> BTreeMap<usize, u64> {
+    let mut lines = text.lines();
+    let columns = lines.next().unwrap_or_default().split_whitespace().filter_map(|name| name.strip_prefix("CPU")?.parse().ok());
+    let mut sums: BTreeMap<usize, u64> = columns.map(|cpu| (cpu, 0)).collect();
+    for (name, counts) in lines.filter_map(|line| line.split_once(':')) {
+        if name.trim().parse::<u32>().is_ok() && !counts.contains("timer") {
+            sums.values_mut().zip(counts.split_whitespace()).for_each(|(sum, count)| *sum += count.parse().unwrap_or(0));
+        }
+    }
+    sums
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,5 +195,12 @@ mod tests {
     fn without_sysfs_each_allowed_cpu_is_a_core() {
         let cpus = read_cpus(tempfile::tempdir().unwrap().path(), &[2, 5], None);
         assert_eq!(cpus.iter().map(|cpu| (cpu.core, cpu.cache, cpu.node)).collect::<Vec<_>>(), [(2, 0, 0), (5, 0, 0)]);
+    }
+
+    #[test]
+    fn only_device_interrupts_are_counted() {
+        let text = "  CPU0 CPU2\n 11: 90 90 GICv3 arch_timer\n 36: 1 30 PCI-MSIX-0000:00:02.0 nvme0q1\n 41: 4 0 PCI eth0\nLOC: 70 70 Local\nERR: 0";
+        assert_eq!(device_interrupts(text), BTreeMap::from([(0, 5), (2, 30)]));
+        assert!(device_interrupts("").is_empty());
     }
 }

@@ -1,17 +1,17 @@
 //! Finds the memory limit and the cpuset of this process's control group, in version 1 or 2 of the hierarchy.
 
-use super::topology::parse_cpu_list;
+use crate::cpu_list::parse_cpu_list;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, if there is one.
-pub(crate) fn memory_limit() -> Option<u64> {
+pub fn memory_limit() -> Option<u64> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     lowest_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
 /// Returns the CPUs to which this process's cgroup confines it.
-pub(crate) fn cpuset() -> Option<Vec<usize>> {
+pub fn cpuset() -> Option<Vec<usize>> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     nearest_cpuset(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }

@@ -14,8 +14,7 @@
 //! ```
 //! Passwords never appear in errors or `Debug` output.
 
-use super::secret::Password;
-use super::values::strip_file_scheme;
+use super::password::Password;
 use falconer_auth::sasl::SaslUsers;
 use std::fmt;
 use std::path::PathBuf;
@@ -30,7 +29,8 @@ pub struct ServerLogins {
 
 impl ServerLogins {
     /// Adds a user, replacing one with the same name.
-    pub(super) fn add_user(&mut self, name: &str, password: &Password) {
+    #[doc(hidden)]
+    pub fn add_user(&mut self, name: &str, password: &Password) {
         self.users.0.retain(|(other, _)| other != name);
         self.users.0.push((name.into(), password.0.clone()));
     }
@@ -84,7 +84,8 @@ struct JaasModule {
 }
 
 /// One named section of a JAAS file.
-pub(super) struct JaasSection {
+#[doc(hidden)]
+pub struct JaasSection {
     name: String,
     modules: Vec<JaasModule>,
 }
@@ -121,13 +122,15 @@ pub fn logins(text: &str, section: &str) -> Result<ServerLogins, BadJaas> {
 
 impl JaasSection {
     /// Parses a file and returns its section `name`.
-    pub(super) fn parse(text: &str, name: &str) -> Result<JaasSection, BadJaas> {
+    #[doc(hidden)]
+    pub fn parse(text: &str, name: &str) -> Result<JaasSection, BadJaas> {
         let sections = JaasLexer { rest: text, text }.sections()?;
         sections.into_iter().find(|section| section.name == name).ok_or_else(|| BadJaas::NoSection(name.into()))
     }
 
     /// Replaces each `${name}` in the option values with that system property. As in Java, an undefined or empty one is an error.
-    pub(super) fn expand(&mut self, property: impl Fn(&str) -> Option<String>) -> Result<(), String> {
+    #[doc(hidden)]
+    pub fn expand(&mut self, property: impl Fn(&str) -> Option<String>) -> Result<(), String> {
         for (option, value) in self.modules.iter_mut().flat_map(|module| &mut module.options) {
             let (mut expanded, mut rest) = (String::new(), value.0.as_str());
             while let Some((before, (name, after))) = rest.split_once("${").and_then(|(before, open)| Some((before, open.split_once('}')?)))
@@ -148,7 +151,8 @@ impl JaasSection {
     }
 
     /// Returns the users and the Kerberos credentials. As in ZooKeeper, the `user_NAME` options of every module count.
-    pub(super) fn server_logins(&self) -> Result<ServerLogins, BadJaas> {
+    #[doc(hidden)]
+    pub fn server_logins(&self) -> Result<ServerLogins, BadJaas> {
         let mut found = ServerLogins::default();
         for module in &self.modules {
             if module.is_kerberos() {
@@ -302,6 +306,12 @@ fn unescape(chars: &mut Chars<'_>) -> Option<char> {
         'v' => '\x0b',
         other => other,
     })
+}
+
+/// Returns the path of a `file:` URL, which Java accepts for JAAS files and keytabs. Any other text is returned unchanged.
+#[doc(hidden)]
+pub fn strip_file_scheme(text: &str) -> &str {
+    text.strip_prefix("file://").or_else(|| text.strip_prefix("file:")).unwrap_or(text)
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Starts SASL exchanges from the user's credentials.
 
-use crate::error::CliError;
-use crate::tls_options::host;
-use falconer_client::{SaslExchange, SessionError};
-use falconer_runtime::config::SaslLogin;
+use super::error::CliError;
+use crate::address::host;
+use crate::{SaslExchange, SaslLogin, SessionError};
 
 /// Starts an exchange with `server` (`HOST` or `HOST:PORT`).
 pub fn start_sasl(login: &SaslLogin, server: &str) -> Result<SaslExchange, SessionError> {

@@ -1,0 +1,10 @@
+//! Clients that own their socket and block the calling thread, with their settings and errors.
+
+pub mod access;
+pub(crate) mod consumer;
+pub mod dial;
+pub mod error;
+pub mod four_letters;
+pub mod login;
+#[cfg(feature = "clap")]
+pub mod tls_options;

@@ -1,0 +1,11 @@
+//! What the server and the load generator both need of their host: its CPUs, control groups and disks, the limits of the process, and
+//! durations and tables on its terminal.
+
+pub mod cgroup;
+pub mod cpu_list;
+pub mod disk;
+pub mod duration;
+pub mod machine;
+pub mod process;
+pub mod table;
+pub mod topology;
