@@ -7,6 +7,7 @@ use crate::arrivals::Schedule;
 use crate::plan::{PlanError, RunPlan};
 use crate::progress::ProgressDisplay;
 use crate::report::Report;
+use crate::run::run_once;
 use crate::server::Server;
 use crate::spec::WorkloadSpec;
 use falconer_host::process::{self, die_with_parent};
@@ -140,7 +141,7 @@ impl<'a> LocalBench<'a> {
         schedule: Option<Schedule>,
     ) -> Result<Report, PlanError> {
         let plan = RunPlan { target: &server.target, spec, load, schedule, actions: &[], responsive_servers: Vec::new(), start_at: None };
-        let report = crate::run_once(name, &plan, &mut ProgressDisplay::new(false), self.interrupted);
+        let report = run_once(name, &plan, &mut ProgressDisplay::new(false), self.interrupted);
         self.check_interrupt()?;
         match report? {
             report if report.is_clean() => Ok(report),

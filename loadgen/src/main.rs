@@ -17,13 +17,13 @@ mod args;
 mod arrivals;
 mod background;
 mod clock;
-mod compare;
 mod connection;
 mod control;
 mod coordinator;
 mod failure;
 mod gates;
 mod knee;
+mod knob;
 mod local;
 mod meter;
 mod operation;
@@ -32,12 +32,15 @@ mod plan;
 mod process;
 mod progress;
 mod report;
+mod run;
 mod scale;
 mod security;
 mod server;
 mod server_metrics;
+mod side;
 mod significance;
 mod spec;
+mod stage;
 mod stats;
 mod tune;
 mod worker;
@@ -47,14 +50,15 @@ use args::{Arguments, Command, OutputArgs, RunArgs};
 use arrivals::{RateStep, Schedule};
 use background::{BackgroundCommand, RunningCommand};
 use clap::CommandFactory;
-use compare::SideReports;
 use falconer_loadgen::content;
 use gates::Gates;
 use output::{print, print_line, warn};
 use plan::{PlanError, RunObserver, RunPlan};
 use progress::ProgressDisplay;
-use report::{JointRun, MemoryUnit, Report, RunEnvironment};
-use spec::{Recipe, WorkloadSpec};
+use report::compare::{self, SideReports};
+use report::{MemoryUnit, Report};
+use run::{environment, run_once, spec_of};
+use spec::WorkloadSpec;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -179,13 +183,6 @@ fn list(workload: Option<&str>) -> ExitCode {
     }
 }
 
-/// Loads a workload and applies the command-line overrides.
-fn spec_of(workload: &str, load: &args::LoadArgs) -> Result<(String, WorkloadSpec), PlanError> {
-    let (name, mut spec) = WorkloadSpec::find(workload).map_err(PlanError::Refused)?;
-    load.apply(&mut spec).map_err(PlanError::Refused)?;
-    Ok((name, spec))
-}
-
 fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let load = &options.load;
     let (name, spec) = spec_of(options.workload.as_deref().unwrap_or("mixed"), load)?;
@@ -296,38 +293,8 @@ fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interr
     Ok(sides)
 }
 
-/// Performs one run and builds its report.
-fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
-    let header = RunEnvironment::collect(plan.target, plan.load.seed).map_err(PlanError::Refused)?;
-    let plan = &RunPlan { responsive_servers: header.responsive_servers(plan.target), ..plan.clone() };
-    let findings = plan.execute(&mut RunObserver { display: live, interrupted })?;
-    live.end();
-    let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
-    let mut report = Report::new(name, title(name, plan, &header), header, &findings.measured, extra);
-    report.offered_per_s = plan.schedule.as_ref().map(|schedule| schedule.mean_rate(findings.measured.elapsed));
-    let joint =
-        |start: clock::StartTime| JointRun::new(start.0, vec![plan.target.root.clone()], &findings.measured.tally, &report.header.servers);
-    report.joint = plan.start_at.map(joint);
-    report.checked_at_end = findings.checked_at_end;
-    report.under_way = plan.spec.connections.saturating_mul(plan.spec.outstanding);
-    Ok(report)
-}
-
-fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment) -> String {
-    let (spec, load) = (plan.spec, plan.load);
-    let loop_text = match &plan.schedule {
-        Some(schedule) => format!("open loop, {:?} arrivals", schedule.arrivals).to_lowercase(),
-        None => "closed loop".into(),
-    };
-    let servers = header.servers.join(",");
-    format!(
-        "{name} on {servers}: {} connections x {} outstanding, {}, {} thread(s), {loop_text}",
-        spec.connections, spec.outstanding, spec.size, load.threads
-    )
-}
-
 fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report, PlanError> {
-    let header = RunEnvironment::collect(&options.target, 0).map_err(PlanError::Refused)?;
+    let header = environment(&options.target, 0)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
     let measured = plan::fill(options, &mut RunObserver { display: &mut live, interrupted })?;
     live.end();

@@ -9,47 +9,14 @@ use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::{Report, SATURATED_PERCENT, one_line, si, us_text};
+use crate::run::spec_of;
+use crate::stage::{STAGES, Stage};
 use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
 
 const PROJECTED_SHARDS: [u32; 5] = [4, 8, 16, 32, 64];
 /// The threads of the pipeline and of the apply stage.
 const SERIAL_THREADS: u32 = 2;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
-    Shards,
-    Pipeline,
-    Apply,
-    /// Snapshots, the kernel's I/O workers and other threads for which requests do not wait in turn.
-    Background,
-}
-
-const STAGES: [(Stage, &str); 4] =
-    [(Stage::Shards, "shards"), (Stage::Pipeline, "pipeline"), (Stage::Apply, "apply"), (Stage::Background, "background")];
-
-impl Stage {
-    /// Release 0.2.0 names its event loops `core-N`, possibly with a suffix, and the pipeline's follows those of the shards.
-    fn of(thread: &str, shards: u32) -> Stage {
-        match thread.strip_prefix("core-").and_then(|rest| rest.split('-').next()?.parse::<u32>().ok()) {
-            Some(core) if core < shards => Stage::Shards,
-            Some(_) => Stage::Pipeline,
-            None if thread.starts_with("shard-") => Stage::Shards,
-            None if thread == "pipeline" => Stage::Pipeline,
-            None if thread == "apply" || thread == "tree" => Stage::Apply,
-            None => Stage::Background,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        STAGES[self as usize].1
-    }
-}
-
-/// Returns whether this is the name of a Falconer thread that requests wait for.
-pub fn serves_requests(thread: &str) -> bool {
-    Stage::of(thread, 0) != Stage::Background
-}
 
 /// The median run with one number of shards.
 struct Point {
@@ -158,7 +125,7 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
     options.load.reject_run_control("scale").map_err(PlanError::Refused)?;
     // Every run has its own server, so there is no need to delete the nodes.
     let load = LoadArgs { keep: true, ..options.load.clone() };
-    let workloads = options.workloads.iter().map(|name| crate::spec_of(name, &load)).collect::<Result<Vec<_>, _>>()?;
+    let workloads = options.workloads.iter().map(|name| spec_of(name, &load)).collect::<Result<Vec<_>, _>>()?;
     let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
     let mut counts = if options.shards.is_empty() { default_shards(bench.cpus) } else { options.shards.clone() };
     counts.sort_unstable();

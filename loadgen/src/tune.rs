@@ -6,11 +6,13 @@
 use crate::args::{LoadArgs, TuneArgs};
 use crate::arrivals::{RateStep, Schedule};
 use crate::knee;
+use crate::knob::Knob;
 use crate::local::{LocalBench, Settings, profile_text};
 use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::si;
+use crate::run::spec_of;
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
@@ -21,46 +23,6 @@ const GAIN_MIN: f64 = 1.05;
 const RUN_OPS_MIN: f64 = 20.0;
 /// The relative resolution of [`knee::find_max`].
 const RESOLUTION: f64 = 1.0 / 16.0;
-
-/// The settings that are searched by default, in this order. None of them affects durability.
-const KNOBS: [&str; 9] = [
-    "threads.pipeline=shared,dedicated",
-    "tuning.apply=shared,dedicated",
-    "threads.pinning=none",
-    "threads.runtime=epoll",
-    "tuning.poll_us=50,500",
-    "tuning.napi_busy_poll_us=50",
-    "tuning.commit_window_us=100,1000",
-    "tuning.wake_window_us=100,500",
-    "data.snapshot_txns=1000000",
-];
-
-/// A setting and the values to try.
-#[derive(Clone, Debug)]
-pub struct Knob {
-    key: String,
-    values: Vec<toml::Value>,
-}
-
-impl Knob {
-    /// Parses `KEY=VALUE,VALUE`. A value that is not valid TOML is a string.
-    pub fn parse(text: &str) -> Result<Knob, String> {
-        let (key, values) = text.split_once('=').ok_or("expected KEY=VALUE,VALUE, such as threads.shards=2,4")?;
-        let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        if !key.split_once('.').is_some_and(|(section, name)| [section, name].into_iter().all(is_name)) {
-            return Err(format!("unknown setting {key:?}; expected a key of the settings reference, such as threads.shards"));
-        }
-        let value = |text: &str| text.parse::<toml::Value>().unwrap_or_else(|_| text.into());
-        Ok(Knob { key: key.into(), values: values.split(',').map(value).collect() })
-    }
-
-    fn defaults(cpus: usize) -> Vec<Knob> {
-        let mut shards = vec![cpus / 4, cpus / 2];
-        shards.retain(|count| *count > 0);
-        let shards = Knob { key: "threads.shards".into(), values: shards.into_iter().map(|count| (count as i64).into()).collect() };
-        [shards].into_iter().chain(KNOBS.map(|text| Knob::parse(text).expect("the syntax is valid"))).collect()
-    }
-}
 
 fn label(settings: &Settings) -> String {
     let pairs: Vec<String> = settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
@@ -140,7 +102,7 @@ impl Tuning {
 pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
     let load: &LoadArgs = &options.load;
     load.reject_run_control("tune").map_err(PlanError::Refused)?;
-    let workload = crate::spec_of(&options.workload, load)?;
+    let workload = spec_of(&options.workload, load)?;
     if options.output.is_dir() || options.output.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()) {
         return Err(PlanError::Refused(format!("--output {}: expected a file in an existing directory", options.output.display())));
     }
@@ -248,11 +210,5 @@ mod tests {
     fn an_incorrect_response_ends_the_search() {
         let measure = |settings: &Settings, _| if settings.is_empty() { Ok(1.0) } else { Err(PlanError::Incorrect("stale".into())) };
         assert!(matches!(Tuning::run(&knobs(), 5, measure), Err(PlanError::Incorrect(_))));
-    }
-
-    #[test]
-    fn a_knob_needs_a_section_and_values() {
-        assert_eq!(Knob::defaults(8)[0].values, [2.into(), 4.into()]);
-        assert!(Knob::parse("shards=1").is_err() && Knob::parse("threads.shards").is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! The context needed to reproduce a run: command line, versions, machine and server configuration. Unavailable values are left empty.
 
-use crate::args::TargetArgs;
 use crate::clock::now_ns;
 use crate::control::ControlClient;
+use crate::security::Security;
 use crate::server::Server;
 use crate::server_metrics::four_letters;
 use falconer_host::disk::durable_writes;
@@ -71,9 +71,9 @@ pub struct RunEnvironment {
 
 impl RunEnvironment {
     /// Collects the header. Fails only if the `--disk` directory is not writable.
-    pub fn collect(target: &TargetArgs, seed: u64) -> Result<RunEnvironment, String> {
-        let query = |server, word| four_letters(server, &target.security, word).unwrap_or_default();
-        let responses: Vec<String> = target.servers.iter().map(|server| query(server, "srvr")).collect();
+    pub fn collect(servers: &[Server], security: &Security, disk: Option<&Path>, seed: u64) -> Result<RunEnvironment, String> {
+        let query = |server, word| four_letters(server, security, word).unwrap_or_default();
+        let responses: Vec<String> = servers.iter().map(|server| query(server, "srvr")).collect();
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let line = |text: &str, name: &str| {
             let found = text.lines().find_map(|line| line.strip_prefix(name));
@@ -84,15 +84,15 @@ impl RunEnvironment {
             command: without_passwords(std::env::args()),
             generator: format!("falconer-loadgen {}", env!("CARGO_PKG_VERSION")),
             seed,
-            servers: target.servers.iter().map(Server::to_string).collect(),
+            servers: servers.iter().map(Server::to_string).collect(),
             server_versions: responses.iter().map(|response| version_and_mode(response)).collect(),
             // Avoid a second timeout if the server did not respond to `srvr`.
             server_configuration: match responses[0].is_empty() {
                 true => Vec::new(),
-                false => query(&target.servers[0], "conf").lines().map(str::to_string).collect(),
+                false => query(&servers[0], "conf").lines().map(str::to_string).collect(),
             },
-            round_trip_us: round_trip_us(target),
-            disk: target.disk.as_deref().map(DiskProbe::of).transpose()?,
+            round_trip_us: round_trip_us(&servers[0], security),
+            disk: disk.map(DiskProbe::of).transpose()?,
             host: read("/proc/sys/kernel/hostname").trim().to_string(),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_string(),
             cpu: line(&read("/proc/cpuinfo"), "model name"),
@@ -103,9 +103,9 @@ impl RunEnvironment {
     }
 
     /// Returns the servers that responded to `srvr`.
-    pub fn responsive_servers(&self, target: &TargetArgs) -> Vec<Server> {
+    pub fn responsive_servers(&self, servers: &[Server]) -> Vec<Server> {
         let answered = |(server, version): (&Server, &String)| (!version.is_empty()).then(|| server.clone());
-        target.servers.iter().zip(&self.server_versions).filter_map(answered).collect()
+        servers.iter().zip(&self.server_versions).filter_map(answered).collect()
     }
 }
 
@@ -124,8 +124,8 @@ fn without_passwords(words: impl Iterator<Item = String>) -> String {
     shown.join(" ")
 }
 
-fn round_trip_us(target: &TargetArgs) -> Option<f64> {
-    let mut control = ControlClient::connect(&target.servers[0], &target.security, RESPONSE_TIMEOUT_MS).ok()?;
+fn round_trip_us(server: &Server, security: &Security) -> Option<f64> {
+    let mut control = ControlClient::connect(server, security, RESPONSE_TIMEOUT_MS).ok()?;
     let mut times_ns = Vec::new();
     for _ in 0..ROUND_TRIPS {
         let begin_ns = now_ns();

@@ -1,8 +1,8 @@
 //! A self-contained HTML report: summary, charts and tables. It has no scripts and loads no external resources.
 
 use super::chart::{Axis, Chart, ChartSeries, Scale, bars, escape};
+use super::compare::{self, SideReports};
 use super::{CurvePoint, Report, curve_rows, si, us_text};
-use crate::compare::{self, SideReports};
 use crate::coordinator::SecondStats;
 use std::fmt::Write;
 

@@ -4,6 +4,7 @@
 
 mod bottleneck;
 mod chart;
+pub mod compare;
 mod files;
 mod header;
 mod html;

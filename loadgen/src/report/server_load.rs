@@ -1,7 +1,7 @@
 //! The load of each server thread and of the log during a run, computed from the servers' own metrics, so that it works across hosts.
 
 use super::Report;
-use crate::scale::serves_requests;
+use crate::stage::serves_requests;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 

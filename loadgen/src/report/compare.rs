@@ -1,20 +1,10 @@
 //! Compares services under the same load. Rounds alternate their order (A B, B A), so that drift on the machine affects all of them
 //! equally. Every ratio is printed with its confidence interval.
 
-use crate::report::{Report, si, us_text};
-use crate::server::Server;
+use super::{Report, si, us_text};
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// One service in a comparison.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Side {
-    pub name: String,
-    pub servers: Vec<Server>,
-    /// The process whose CPU time and memory to report.
-    pub pid: Option<u32>,
-}
 
 /// The reports of one side, in round order.
 pub struct SideReports {
@@ -144,16 +134,6 @@ pub fn text(sides: &[SideReports]) -> String {
     format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown_table(&rows(sides)), markdown_table(&spread))
 }
 
-/// Parses `NAME=HOST:PORT[,HOST:PORT...][@PID]`.
-pub fn parse_side(text: &str) -> Result<Side, String> {
-    let (name, rest) = text.split_once('=').ok_or("expected NAME=HOST:PORT or NAME=HOST:PORT@PID")?;
-    let (servers, pid) = match rest.rsplit_once('@') {
-        Some((servers, pid)) => (servers, Some(pid.parse().map_err(|_| format!("invalid process id {pid:?}"))?)),
-        None => (rest, None),
-    };
-    Ok(Side { name: name.into(), servers: servers.split(',').map(str::parse).collect::<Result<_, _>>()?, pid })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,12 +160,5 @@ mod tests {
         let side = |name: &str, reports| SideReports { name: name.into(), reports };
         let a = side("A", vec![report(&[(0.5, 1), (64.0, 2)]), report(&[(64.0, 1)])]);
         assert_eq!(distribution(&[a, side("B", vec![report(&[(64.0, 5)])])]), [(0.5, vec![25.0, 0.0]), (64.0, vec![75.0, 100.0])]);
-    }
-
-    #[test]
-    fn a_side_is_parsed_into_name_servers_and_optional_pid() {
-        let side = parse_side("zk=127.0.0.1:1,127.0.0.1:2@77").unwrap();
-        assert_eq!((side.name.as_str(), side.servers.len(), side.pid), ("zk", 2, Some(77)));
-        assert!(parse_side("127.0.0.1:1").is_err() && parse_side("a=127.0.0.1:1@x").is_err());
     }
 }

@@ -1,0 +1,49 @@
+//! One run of a workload, from its name to its report. Every command that measures is made of such runs.
+
+use crate::args::{LoadArgs, TargetArgs};
+use crate::clock::StartTime;
+use crate::plan::{PlanError, RunObserver, RunPlan};
+use crate::progress::ProgressDisplay;
+use crate::report::{JointRun, MemoryUnit, Report, RunEnvironment};
+use crate::spec::{Recipe, WorkloadSpec};
+use std::sync::atomic::AtomicBool;
+
+pub fn environment(target: &TargetArgs, seed: u64) -> Result<RunEnvironment, PlanError> {
+    RunEnvironment::collect(&target.servers, &target.security, target.disk.as_deref(), seed).map_err(PlanError::Refused)
+}
+
+/// Loads a workload and applies the command-line overrides.
+pub fn spec_of(workload: &str, load: &LoadArgs) -> Result<(String, WorkloadSpec), PlanError> {
+    let (name, mut spec) = WorkloadSpec::find(workload).map_err(PlanError::Refused)?;
+    load.apply(&mut spec).map_err(PlanError::Refused)?;
+    Ok((name, spec))
+}
+
+/// Performs one run and builds its report.
+pub fn run_once(name: &str, plan: &RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+    let header = environment(plan.target, plan.load.seed)?;
+    let plan = &RunPlan { responsive_servers: header.responsive_servers(&plan.target.servers), ..plan.clone() };
+    let findings = plan.execute(&mut RunObserver { display: live, interrupted })?;
+    live.end();
+    let extra = if plan.spec.recipe == Recipe::Idle { MemoryUnit::Sessions(plan.spec.connections) } else { MemoryUnit::None };
+    let mut report = Report::new(name, title(name, plan, &header), header, &findings.measured, extra);
+    report.offered_per_s = plan.schedule.as_ref().map(|schedule| schedule.mean_rate(findings.measured.elapsed));
+    let joint = |start: StartTime| JointRun::new(start.0, vec![plan.target.root.clone()], &findings.measured.tally, &report.header.servers);
+    report.joint = plan.start_at.map(joint);
+    report.checked_at_end = findings.checked_at_end;
+    report.under_way = plan.spec.connections.saturating_mul(plan.spec.outstanding);
+    Ok(report)
+}
+
+fn title(name: &str, plan: &RunPlan<'_>, header: &RunEnvironment) -> String {
+    let (spec, load) = (plan.spec, plan.load);
+    let loop_text = match &plan.schedule {
+        Some(schedule) => format!("open loop, {:?} arrivals", schedule.arrivals).to_lowercase(),
+        None => "closed loop".into(),
+    };
+    let servers = header.servers.join(",");
+    format!(
+        "{name} on {servers}: {} connections x {} outstanding, {}, {} thread(s), {loop_text}",
+        spec.connections, spec.outstanding, spec.size, load.threads
+    )
+}
