@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Crates whose top-level modules must not import each other in cycles.
-const ACYCLIC: &[&str] = &["auth", "cli", "core", "runtime", "wire"];
+/// Source directories whose top-level modules must not import each other in cycles.
+const ACYCLIC: &[&str] = &["src/auth/", "src/cli/", "src/client/", "src/core/", "src/host/", "src/runtime/", "src/wire/", "loadgen/src/"];
 
 /// Code that uses no clock, file, socket, thread or random source.
 const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];
+/// The exceptions within that code.
+const DOES_IO: &[&str] = &["src/auth/gssapi.rs", "src/client/blocking/", "src/client/config/"];
 
 const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
@@ -24,6 +26,7 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/runtime/mesh.rs",
     "src/runtime/commit_ring.rs",
     "src/runtime/os/sys.rs",
+    "src/host/process.rs",
     "src/auth/gssapi.rs",
 ];
 
@@ -49,16 +52,32 @@ fn all() -> Vec<(String, String)> {
     found.iter().map(|path| (name(path), fs::read_to_string(path).expect("source files are UTF-8"))).collect()
 }
 
-/// Returns the text before the first `#[cfg(test)]`. Tests are at the end of a file.
-fn code(text: &str) -> &str {
-    text.split("\n#[cfg(test)]").next().unwrap_or(text)
+/// Returns formatted source text without the items that are marked `#[cfg(test)]`.
+fn code(text: &str) -> String {
+    let (mut lines, mut kept) = (text.split_inclusive('\n'), String::new());
+    while let Some(line) = lines.next() {
+        match line.strip_suffix("#[cfg(test)]\n").filter(|indent| indent.trim().is_empty()) {
+            Some(indent) => {
+                let is_last = |rest: &str| !rest.starts_with([' ', '/']) && rest.trim_end().ends_with([';', '}', ',']);
+                lines.find(|line| line.strip_prefix(indent).is_some_and(is_last)).expect("the item ends");
+            }
+            None => kept += line,
+        }
+    }
+    kept
+}
+
+#[test]
+fn only_test_items_are_skipped() {
+    let parts = ["mod a;\n", "#[cfg(test)]\nmod tests;\n", "impl A {\n", "    #[cfg(test)]\n    fn b() {\n        c();\n    }\n", "}\n"];
+    assert_eq!(code(&parts.concat()), "mod a;\nimpl A {\n}\n");
 }
 
 /// Returns, for each top-level module of a crate, the other top-level modules that it imports outside its tests.
-fn imports(crate_name: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn imports(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (file, text) in all().into_iter().filter(|(file, _)| !file.contains("tests")) {
-        let Some(path) = file.strip_prefix(&format!("src/{crate_name}/")) else { continue };
+        let Some(path) = file.strip_prefix(directory) else { continue };
         let modules: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
         let relative = format!("use {}", "super::".repeat(modules.len()));
         for line in code(&text).lines().filter(|line| !line.trim_start().starts_with("//")) {
@@ -79,13 +98,13 @@ fn every_file_has_a_module_comment() {
 
 #[test]
 fn modules_do_not_import_each_other_in_cycles() {
-    for crate_name in ACYCLIC {
-        let mut left = imports(crate_name);
-        assert!(left.values().any(|used| !used.is_empty()), "found no imports in {crate_name}");
+    for directory in ACYCLIC {
+        let mut left = imports(directory);
+        assert!(left.values().any(|used| !used.is_empty()), "found no imports in {directory}");
         while let Some(leaf) = left.keys().find(|module| left[*module].iter().all(|used| !left.contains_key(used))).cloned() {
             left.remove(&leaf);
         }
-        assert!(left.is_empty(), "these modules of {crate_name} are in a cycle or depend on one: {left:?}");
+        assert!(left.is_empty(), "these modules of {directory} are in a cycle or depend on one: {left:?}");
     }
 }
 
@@ -94,9 +113,10 @@ fn state_machines_do_no_io_and_read_no_clock() {
     let forbidden =
         ["std::fs", "std::thread", "Instant::now", "SystemTime", "std::net::Tcp", "getrandom", "async ", "println!", "RandomState"];
     for (file, text) in all() {
-        if DETERMINISTIC.iter().any(|prefix| file.starts_with(prefix)) && file != "src/auth/gssapi.rs" {
+        if DETERMINISTIC.iter().any(|prefix| file.starts_with(prefix)) && !DOES_IO.iter().any(|prefix| file.starts_with(prefix)) {
+            let code = code(&text);
             for word in forbidden {
-                assert!(!code(&text).contains(word), "{file} contains {word}");
+                assert!(!code.contains(word), "{file} contains {word}");
             }
         }
     }
@@ -111,6 +131,18 @@ fn unsafe_stays_where_it_is_needed() {
             let (blocks, reasons) =
                 (text.matches("unsafe {").count() + text.matches("unsafe impl").count(), text.matches("SAFETY:").count());
             assert!(reasons >= blocks, "{file}: {blocks} unsafe blocks, {reasons} SAFETY comments");
+        }
+    }
+}
+
+#[test]
+fn the_client_and_loadgen_do_not_depend_on_the_server() {
+    let crates = ["src/wire", "src/auth", "src/host", "src/client", "loadgen"];
+    for directory in crates {
+        let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = manifest.parse().unwrap();
+        for name in manifest["dependencies"].as_table().unwrap().keys().filter(|name| name.starts_with("falconer")) {
+            assert!(crates.contains(&name.replace("falconer-", "src/").as_str()), "{directory} depends on {name}");
         }
     }
 }
@@ -134,7 +166,7 @@ fn file_names_are_not_generic() {
 /// Every message quoted in the troubleshooting tables occurs in the sources. `...` stands for a variable part.
 #[test]
 fn messages_quoted_in_troubleshooting_exist_in_the_sources() {
-    let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text).to_owned()).collect();
+    let sources: String = all().into_iter().filter(|(file, _)| file.starts_with("src/")).map(|(_, text)| code(&text)).collect();
     // Joins string literals that continue on the next line.
     let said: String = sources.split("\\\n").map(str::trim_start).collect();
     let page = include_str!("../docs/operating/troubleshooting.md");
