@@ -70,7 +70,7 @@ pub use tls_options::TlsOptions;
 pub use top::{TopArguments, run as top};
 
 #[doc(hidden)]
-pub use {duration::parse_duration, falconer_host::table::markdown_table, login::start_sasl};
+pub use {duration::parse_duration, falconer_host::table::markdown_table, falconer_host::version::set_commit, login::start_sasl};
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{FromArgMatches, Parser, Subcommand};
@@ -84,7 +84,7 @@ use overview::definition;
 
 /// A ZooKeeper-compatible coordination server and its client.
 #[derive(Parser, Debug)]
-#[command(name = "falconer", version, args_conflicts_with_subcommands = true)]
+#[command(name = "falconer", version = falconer_host::version::of_this_program(), args_conflicts_with_subcommands = true)]
 pub struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,

@@ -44,7 +44,7 @@ function row(member, servers) {
     status?.loaded_percent === null ? h("span.mono", {}, zxid(status)) : UNKNOWN,
     learner ? lag(learner) : needsNoLag ? "–" : UNKNOWN,
     status ? span(status.uptime_ms) : UNKNOWN,
-    status ? status.version.replace(/^.*-falconer-|,.*/g, "") : UNKNOWN,
+    status ? status.version.replace(/,.*, commit (\w+)/, " ($1)").replace(/^.*-falconer-|,.*/g, "") : UNKNOWN,
   ];
   const cell = (content, index) => h(`td${content === UNKNOWN ? ".quiet" : ""}`, { "data-name": index > 1 ? COLUMNS[index] : null }, content);
   return h("tr", {}, cells.map(cell));

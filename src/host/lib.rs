@@ -1,5 +1,5 @@
-//! What the server and the load generator both need of their host: its CPUs, control groups and disks, the limits of the process, and
-//! durations and tables on its terminal.
+//! What the server and the load generator both need of their host: its CPUs, control groups and disks, the limits and version of the
+//! process, and durations and tables on its terminal.
 
 pub mod cgroup;
 pub mod cpu_list;
@@ -9,3 +9,4 @@ pub mod machine;
 pub mod process;
 pub mod table;
 pub mod topology;
+pub mod version;

@@ -7,6 +7,7 @@ use crate::status::{behind, free};
 use crate::table::aligned;
 use clap::{Args, ValueEnum};
 use falconer_core::tree::path::CONFIG;
+use falconer_host::version;
 use falconer_runtime::admin::findings::{SurveyedServer, health};
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::logging::stderr_line;
@@ -77,6 +78,7 @@ struct MemberRow<'a> {
     address: Option<String>,
     clients: Option<String>,
     version: Option<&'a str>,
+    commit: Option<&'a str>,
     behind_txns: Option<u64>,
     /// The server that it replicates from, if that is not the leader.
     fed_by: Option<u16>,
@@ -250,6 +252,7 @@ pub fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Resu
             address: Some(format!("{}:{}", server.host, server.peer_port)),
             clients: clients(server),
             version: seen.status.as_ref().map(|status| status.version.as_str()),
+            commit: seen.status.as_ref().and_then(|status| version::commit_of(&status.version)),
             behind_txns: learner.map(|learner| learner.behind_txns),
             fed_by: learner.and_then(|learner| decode_optional_id(learner.fed_by)),
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
@@ -284,8 +287,7 @@ fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&Dis
         if listed.leads { "leader".into() } else { listed.role.into() },
         listed.address.unwrap_or_else(none),
         listed.clients.unwrap_or_else(none),
-        // Drops the build date.
-        listed.version.and_then(|version| version.split(',').next()).map_or_else(none, str::to_owned),
+        listed.version.map_or_else(none, version::short),
         learner.map_or_else(none, behind),
         disk.map_or_else(none, free),
         listed.health,

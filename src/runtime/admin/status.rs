@@ -150,7 +150,7 @@ impl ServerStatus {
         };
         ServerStatus {
             id: stats.settings.server_id,
-            version: VERSION.into(),
+            version: falconer_host::version::with_commit(VERSION),
             serving: stats.serving,
             mode: stats.mode.name().into(),
             state: replication.state.into(),
