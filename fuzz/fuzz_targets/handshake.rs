@@ -3,7 +3,7 @@
 
 use falconer::admin::fourletter;
 use falconer::pipeline::bounds::ShardLimits;
-use falconer::pipeline::conn::{ClientConn, ConnectParams, InputFrame, ConnPhase};
+use falconer::pipeline::conn::{ClientConn, ConnPhase, ConnectParams, InputFrame};
 use falconer::pipeline::message::ConnId;
 use falconer::wire::record::ConnectRequest;
 use libfuzzer_sys::fuzz_target;

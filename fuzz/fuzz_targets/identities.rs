@@ -4,7 +4,9 @@
 
 use falconer::pipeline::principals::{self, PrincipalMapper};
 use falconer::pipeline::sasl::{DigestChallenge, SaslUsers, respond};
-use falconer::tls::{TlsAcceptor, Certificate, ClientAuth, PeerTlsConfig, TlsPolicy, TlsSession, KeyStore, client_config, name, read_store};
+use falconer::tls::{
+    Certificate, ClientAuth, KeyStore, PeerTlsConfig, TlsAcceptor, TlsPolicy, TlsSession, client_config, name, read_store,
+};
 use libfuzzer_sys::fuzz_target;
 use rustls::{ClientConfig, ClientConnection};
 use std::io::{self, Read, Write};

@@ -2,7 +2,7 @@
 //! received unchanged. Every message that decodes must survive a round trip.
 #![no_main]
 
-use falconer::peer::{PeerFrame, PeerHandshake, PeerHello, FrameReceiver, PeerSecretKey, SessionKeys, frame_around};
+use falconer::peer::{FrameReceiver, PeerFrame, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
 use falconer::zab::message::PeerMessage;
 use libfuzzer_sys::fuzz_target;
 

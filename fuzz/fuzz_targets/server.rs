@@ -6,7 +6,7 @@
 use falconer::server::solo::{SoloClient, SoloServer};
 use falconer::wire::code::Code;
 use falconer::wire::create_mode::CreateMode;
-use falconer::wire::extension::{ExtensionRequest, ChildFilter, ChildrenPageRequest};
+use falconer::wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
 use falconer::wire::jute::JuteReader;
 use falconer::wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request};
 use falconer::wire::response::ReplyHeader;
@@ -129,7 +129,8 @@ fn plausible(input: &mut Input<'_>, frame: &mut Vec<u8>) {
 
 /// Generates a request from Falconer's protocol extensions.
 fn extension<'a>(which: u8, path: Cow<'a, str>, create: CreateRequest<'a>, number: i32, watch: bool) -> ExtensionRequest<'a> {
-    let (version, filter) = (number.clamp(-1, 2), [ChildFilter::All, ChildFilter::Persistent, ChildFilter::Ephemeral][number.rem_euclid(3) as usize]);
+    let (version, filter) =
+        (number.clamp(-1, 2), [ChildFilter::All, ChildFilter::Persistent, ChildFilter::Ephemeral][number.rem_euclid(3) as usize]);
     match which % 8 {
         0 | 1 => ExtensionRequest::RemoveRecursive { path, nodes_max: number.rem_euclid(8) as u32 },
         2 => ExtensionRequest::CreateIfNotExists(create),

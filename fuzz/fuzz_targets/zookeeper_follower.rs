@@ -30,7 +30,9 @@ fn follow(server: &mut SoloServer) -> ConnId {
     let link = learners.accept("127.0.0.1:5000".into());
     let record = 4000i32.to_be_bytes().to_vec();
     let request = ZkLearnerPacket::Request { session: SESSION, cxid: 0, opcode: CREATE_SESSION, identities: vec![0; 4], record };
-    for said in [ZkLearnerPacket::Info { server: 5, observes: true, epoch: 0 }, ZkLearnerPacket::AckEpoch { last }, ZkLearnerPacket::Ack, request] {
+    for said in
+        [ZkLearnerPacket::Info { server: 5, observes: true, epoch: 0 }, ZkLearnerPacket::AckEpoch { last }, ZkLearnerPacket::Ack, request]
+    {
         say(server, link, said);
     }
     server.settle();

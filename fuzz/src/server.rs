@@ -2,7 +2,7 @@
 
 use falconer::limits::{OUTPUT_BYTES_MAX, PENDING_REQUESTS_MAX, SUBMITS_BYTES_MAX};
 use falconer::pipeline::auth::AuthConfig;
-use falconer::pipeline::node::{SequencerConfig, ReapConfig};
+use falconer::pipeline::node::{ReapConfig, SequencerConfig};
 use falconer::pipeline::prepare::PrepareConfig;
 use falconer::pipeline::replica::{Shard, ShardConfig};
 use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
