@@ -219,6 +219,8 @@ pub fn restart(why: &str) -> ! {
     logging::announce(format_args!("restarting: {why}"));
     let arguments = RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect());
     let restarts = format!("{} {}", restarts_in_a_row().saturating_add(1), unix_s());
+    // The kernel keeps huge pages disabled across exec, and the new program would take that for the operator's choice.
+    sys::allow_huge_pages();
     // The new program inherits this thread's affinity, and would otherwise run on one CPU.
     let error = sys::stay_on(&sys::allowed_cpus())
         .and_then(|()| std::env::current_exe())
