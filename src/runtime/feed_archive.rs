@@ -19,6 +19,8 @@ const WRITE_DELAY: Duration = Duration::from_millis(50);
 const MEASURE_EVERY_MS: u64 = 1000;
 /// The change files take at most this fraction of the space that the log and the next snapshot do not need.
 const SPARE_DIVISOR: u64 = 4;
+/// The record of one batch copies at most this fraction of the memory from the tree. Writing it needs as much again.
+const COPY_DIVISOR: u64 = 64;
 
 type Archive = FeedArchive<Arc<FileDisk>>;
 
@@ -30,6 +32,7 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
     if server.plan.change_files.keep_ms > 0 {
         server.feed.activate();
     }
+    server.feed.limit_copies((server.plan.memory_bytes / COPY_DIVISOR) as usize);
     let archive = Arc::new(FeedArchive::new(disk.clone(), server.feed.clone()));
     archive.set_limits(limits(&server, &disk, archive.bytes()));
     let writer = {

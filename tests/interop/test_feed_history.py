@@ -8,7 +8,7 @@ import wire
 from admin_client import request, wait_until_ready, with_admin_port
 from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
-from test_change_feed import POSITION, REVOKED, SETTINGS, ZXID, Consumer, connect, feed_record, last_zxid, metric, restore_watches
+from test_change_feed import ANN, POSITION, REVOKED, SETTINGS, ZXID, Consumer, connect, feed_record, last_zxid, metric, restore_watches
 from test_feed_http import Stream
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
@@ -74,6 +74,40 @@ def test_a_member_without_consumers_resumes_without_a_second_tree():
                 ensemble.wait_until_serving(server.spawn())
     finally:
         ensemble.remove()
+
+
+def test_a_member_keeps_recording_after_a_restart_without_any_change():
+    ensemble = servers.Ensemble(3, SETTINGS)
+    try:
+        leader = ensemble.start().leader()
+        client, consumer = connect(leader.port), Consumer(leader.port, "/").reach()
+        follower = next(server for server in ensemble.servers if server is not leader)
+        wire.eventually((follower.data_dir / "changes.active").exists)
+        follower.terminate()
+        ensemble.wait_until_serving(follower.spawn())
+        client.create("/a")
+        resumed = Consumer(follower.port, "/", POSITION, consumer.position).reach(last_zxid(client))
+        assert (resumed.summary(), metric(follower, "feed_rebuilds")) == ([[(wire.CREATED, "/a")]], 0)
+    finally:
+        ensemble.remove()
+
+
+def test_multis_that_delete_restricted_nodes_neither_reveal_names_nor_shorten_the_history(make_server):
+    server = make_server({**SETTINGS, "feed.buffer_mb": 1}).start()
+    ann, start = connect(server.port), Consumer(server.port, "/").reach().position
+    ann.auth("digest", b"ann:pw")
+
+    def create_and_delete(acls):
+        creates = [(wire.CREATE, wire.create_record(path, acl=acl)) for path, acl in acls.items()]
+        ann.multi(*creates, *[(wire.DELETE, wire.path_version(path)) for path in reversed(acls)])
+
+    create_and_delete({"/hidden": ANN, "/hidden/open": wire.OPEN})
+    for _ in range(4):
+        create_and_delete({f"/{number:01000}": ANN for number in range(200)})
+    end = last_zxid(ann)
+    assert Consumer(server.port, "/", POSITION, start).reach(end).groups == []
+    groups = Consumer(server.port, "/", POSITION, start, credentials=b"ann:pw").reach(end).groups
+    assert [len(group.changes) for group in groups] == [4] + [400] * 4
 
 
 def test_several_paths_previous_values_and_filters(make_server):

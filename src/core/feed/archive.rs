@@ -5,6 +5,7 @@
 
 use super::backfill::Backfill;
 use super::files::{ChangeFileLimits, ChangeFiles};
+use super::flags::FlagFile;
 use super::{ChangeBatch, FeedHub, feed_position};
 use crate::log::disk::Disk;
 use crate::log::feed::LogReaderMap;
@@ -14,8 +15,8 @@ use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Maximum size of the tree that is loaded for a reader without a saved position.
-const BACKFILL_TREE_BYTES_MAX: u64 = 40 << 20;
+/// Maximum size of the tree that a backfill loads, except for a position from release 0.2.0.
+const BACKFILL_TREE_BYTES_MAX: u64 = 32 << 20;
 
 /// The data directory as the pipeline sees it at one moment.
 pub struct ArchiveSource {
@@ -62,7 +63,11 @@ pub(crate) enum ArchiveOutcome {
 struct ArchiveState {
     files: ChangeFiles,
     limits: ChangeFileLimits,
-    /// The backfills that have been tried: end, start and whether the reader was resuming. All have the same end.
+    /// The ensemble has had a consumer.
+    active: FlagFile,
+    /// The files may not reach back to the first consumer. Until then, only release 0.2.0 can have issued a position that precedes them.
+    trimmed: FlagFile,
+    /// The backfills that have been tried: end, start and whether a large tree was allowed. All have the same end.
     backfills: BTreeSet<(Zxid, Zxid, bool)>,
 }
 
@@ -74,20 +79,23 @@ pub struct FeedArchive<D: Disk> {
 }
 
 impl<D: Disk> FeedArchive<D> {
-    /// Opens the files. If there are any, the ensemble has had a consumer, so the server records. Call before the log is replayed.
+    /// Opens the files, and makes the server record if the ensemble has had a consumer. Call before the log is replayed.
     pub fn new(disk: D, hub: Arc<FeedHub>) -> FeedArchive<D> {
         let mut files = ChangeFiles::open(&disk);
-        if files.bytes() > 0 {
+        let [mut active, mut trimmed] = ["changes.active", "changes.trimmed"].map(|name| FlagFile::open(&disk, name));
+        if active.is_set() {
             hub.activate();
         }
         if !hub.is_recording() {
             files.clear(&disk);
+            active.clear(&disk);
+            trimmed.clear(&disk);
         }
         hub.set_stored(files.start(), files.end().zxid);
         FeedArchive {
             disk,
             hub,
-            state: Mutex::new(ArchiveState { files, limits: ChangeFileLimits::default(), backfills: BTreeSet::new() }),
+            state: Mutex::new(ArchiveState { files, limits: ChangeFileLimits::default(), active, trimmed, backfills: BTreeSet::new() }),
         }
     }
 
@@ -112,9 +120,11 @@ impl<D: Disk> FeedArchive<D> {
 
     fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
         let mut state = self.lock();
-        let ArchiveState { files, limits, .. } = &mut *state;
+        let ArchiveState { files, limits, active, trimmed, .. } = &mut *state;
         files.append(&self.disk, self.hub.take_queue().iter().map(Arc::as_ref), *limits, now_ms);
         files.trim(&self.disk, *limits, 0, now_ms);
+        active.set_if(&self.disk, self.hub.is_activated());
+        trimmed.set_if(&self.disk, self.hub.is_recording() && (files.has_dropped() || self.hub.has_gap()));
         self.hub.set_stored(files.start(), files.end().zxid);
         state
     }
@@ -159,12 +169,13 @@ impl<D: Disk> FeedArchive<D> {
     /// Extends the files back to `start`, unless that has failed before or would cost too much.
     fn backfill(&self, mut state: MutexGuard<'_, ArchiveState>, source: &ArchiveSource, start: Zxid, is_resuming: bool, now_ms: u64) {
         let (end, bytes_max) = (state.files.start(), state.limits.bytes_max.min(state.limits.bytes_kept));
+        let is_upgrade = is_resuming && !state.trimmed.is_set();
         state.backfills.retain(|(tried_end, ..)| *tried_end == end);
         // Files that are this full may have dropped the very changes that are wanted.
-        if state.files.bytes() >= bytes_max / 2 || !state.backfills.insert((end, start, is_resuming)) {
+        if state.files.bytes() >= bytes_max / 2 || !state.backfills.insert((end, start, is_upgrade)) {
             return;
         }
-        let memory_bytes_max = source.free_memory_bytes.min(if is_resuming { u64::MAX } else { BACKFILL_TREE_BYTES_MAX });
+        let memory_bytes_max = source.free_memory_bytes.min(if is_upgrade { u64::MAX } else { BACKFILL_TREE_BYTES_MAX });
         let backfill = Backfill { start, end, memory_bytes_max, disk_bytes_max: bytes_max - state.files.bytes() };
         drop(state);
         let older = backfill.load(&self.disk, source).and_then(|tree| {

@@ -16,6 +16,8 @@ use falconer_wire::zxid::Zxid;
 
 /// Upper estimate of a tree's memory as a multiple of its snapshot's size.
 const TREE_BYTES_PER_SNAPSHOT_BYTE: u64 = 2;
+/// The record of one batch may copy this fraction of the tree's limit.
+const COPY_DIVISOR: u64 = 8;
 /// Size from which rebuilt batches are written.
 const PENDING_BYTES_MAX: usize = 256 << 10;
 
@@ -57,15 +59,18 @@ impl Backfill {
     /// Loads the tree at the start, unless it is too large.
     pub fn load<D: Disk>(&self, disk: &D, source: &ArchiveSource) -> Result<(TreeState, LogPosition), BackfillError> {
         if self.start == Zxid::ZERO && source.starts_empty() {
-            return Ok((TreeState::with_seed(false, source.hash_seed), source.log_base));
+            let tree = TreeState::with_seed(false, source.hash_seed);
+            return self.check_memory(tree.memory_bytes() as u64).map(|()| (tree, source.log_base));
         }
         let name = snapshot::file_name(self.start);
-        if disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)? * TREE_BYTES_PER_SNAPSHOT_BYTE > self.memory_bytes_max {
-            return Err(BackfillError::Memory(self.memory_bytes_max));
-        }
+        self.check_memory(disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)? * TREE_BYTES_PER_SNAPSHOT_BYTE)?;
         let mut loader = SnapshotLoader::with_seed(false, source.hash_seed);
         let pointer = snapshot::read(disk, &name, source.cluster, |chunk| loader.push(chunk), |_| ())?;
         Ok((loader.finish()?, pointer.position))
+    }
+
+    fn check_memory(&self, tree_bytes: u64) -> Result<(), BackfillError> {
+        if tree_bytes > self.memory_bytes_max { Err(BackfillError::Memory(self.memory_bytes_max)) } else { Ok(()) }
     }
 
     /// Applies the log to the loaded tree and writes the changes to new files. Leaves none behind if it fails.
@@ -79,7 +84,7 @@ impl Backfill {
         let limits = ChangeFileLimits { bytes_max: self.disk_bytes_max, bytes_kept: self.disk_bytes_max, keep_ms: 0 };
         let (mut files, mut pending, mut pending_bytes, mut failure) = (ChangeFiles::default(), Vec::<ChangeBatch>::new(), 0, None);
         let read = feed::for_each(disk, &source.log, position, |batch| {
-            let changes = ChangeRecorder::apply_batch(&mut tree, &batch);
+            let changes = ChangeRecorder::apply_batch(&mut tree, &batch, (self.memory_bytes_max / COPY_DIVISOR) as usize);
             let is_last = changes.end.zxid >= self.end;
             pending_bytes += changes.memory_bytes();
             pending.push(changes);
@@ -87,9 +92,7 @@ impl Backfill {
                 files.append(disk, std::mem::take(&mut pending).iter(), limits, now_ms);
                 (pending_bytes, failure) = (0, (files.start() != self.start).then_some(BackfillError::Space(self.disk_bytes_max)));
             }
-            if tree.memory_bytes() as u64 > self.memory_bytes_max {
-                failure = Some(BackfillError::Memory(self.memory_bytes_max));
-            }
+            failure = failure.take().or(self.check_memory(tree.memory_bytes() as u64).err());
             failure.is_none() && !is_last
         });
         let incomplete = (files.end().zxid != self.end).then_some(LogReadError::Gone);

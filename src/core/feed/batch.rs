@@ -36,7 +36,7 @@ pub(crate) struct ChangeBatch {
     pub marks: Vec<(i64, Zxid)>,
     /// The number of each protected deletion, with the node's czxid: see `deleted`.
     pub(super) protected: Vec<(u32, Zxid)>,
-    /// Each change as it is sent, followed by the node's previous data and Stat if they were recorded.
+    /// Each change as it is sent, preceded by the node's previous data and Stat if they were recorded.
     encoded: Vec<u8>,
     acls: Vec<Arc<[Acl]>>,
     acl_bytes: usize,
@@ -123,8 +123,14 @@ impl ChangeBatch {
 
     /// Returns the node as it was before the change, if that was recorded.
     pub fn previous(&self, change: &RecordedChange) -> Option<FeedChange<'_>> {
-        let r = &mut JuteReader::new(&self.encoded[change.encoded.end..][..change.previous_bytes as usize]);
+        let r = &mut JuteReader::new(&self.encoded[change.encoded.start - change.previous_bytes as usize..change.encoded.start]);
         Some(FeedChange { kind: FeedChangeKind::Existing, path: self.path(change), data: r.buffer().ok()?, stat: Stat::decode(r).ok() })
+    }
+
+    /// Returns whether the recorder has left out the node's data to save memory.
+    pub fn lacks_data(&self, change: &RecordedChange) -> bool {
+        change.kind == FeedChangeKind::AclChanged
+            && matches!(self.decoded(change), FeedChange { data: None, stat: Some(stat), .. } if stat.data_length > 0)
     }
 
     pub fn path(&self, change: &RecordedChange) -> &str {
@@ -148,24 +154,37 @@ impl ChangeBatch {
         AclIndex(self.acls.len() as u32)
     }
 
-    /// Adds a change of `txn`, with the node after and before it.
+    /// Adds the node as it was before the next change.
+    #[inline]
+    pub(super) fn push_previous(&mut self, (data, stat): NodeState<'_>) {
+        write_buffer(&mut self.encoded, data);
+        stat.encode(&mut self.encoded);
+    }
+
+    /// Reverses [`ChangeBatch::push_previous`], for a change that did not happen.
+    pub(super) fn discard_previous(&mut self) {
+        self.encoded.truncate(self.changes_end());
+    }
+
+    fn changes_end(&self) -> usize {
+        self.changes.last().map_or(0, |last| last.encoded.end)
+    }
+
+    /// Adds a change of `txn`, with the node after it.
+    #[inline]
     pub(super) fn push(
         &mut self,
         txn: &ArchivedTxn<'_>,
         kind: FeedChangeKind,
         path: &str,
-        (node, previous): (Option<NodeState<'_>>, Option<NodeState<'_>>),
+        node: Option<NodeState<'_>>,
         (acl, other_acl): (AclIndex, AclIndex),
     ) {
         let (start, (data, stat)) = (self.encoded.len(), node.unzip());
         FeedChange { kind, path, data: data.flatten(), stat }.encode(&mut self.encoded);
         let encoded = start..self.encoded.len();
-        if let Some((data, stat)) = previous {
-            write_buffer(&mut self.encoded, data);
-            stat.encode(&mut self.encoded);
-        }
         let (zxid, time_ms, number) = (txn.zxid.to_native(), txn.time_ms.to_native(), self.changes.len() as u32);
-        let (path_bytes, previous_bytes) = (path.len() as u32, (self.encoded.len() - encoded.end) as u32);
+        let (path_bytes, previous_bytes) = (path.len() as u32, (start - self.changes_end()) as u32);
         self.changes.push(RecordedChange { zxid, time_ms, kind, acl, other_acl, number, path_bytes, previous_bytes, encoded });
     }
 
@@ -213,10 +232,12 @@ impl ChangeBatch {
         let (all, mut at) = (r.rest().get(count * STORED_CHANGE_BYTES..).ok_or(Malformed)?, 0);
         for number in 0..count as u32 {
             let (zxid, time_ms, acl, other_acl) = (Zxid::from(r.i64()?), r.i64()?, AclIndex(r.i32()? as u32), AclIndex(r.i32()? as u32));
-            let (encoded, previous_bytes) = (at..at + r.i32()? as u32 as usize, r.i32()? as u32);
+            let (bytes, previous_bytes) = (r.i32()? as u32 as usize, r.i32()? as u32);
+            at += previous_bytes as usize;
+            let encoded = at..at + bytes;
             let FeedChange { kind, path, .. } = FeedChange::decode(&mut JuteReader::new(all.get(encoded.clone()).ok_or(Malformed)?))?;
             let path_bytes = path.len() as u32;
-            at = encoded.end + previous_bytes as usize;
+            at = encoded.end;
             batch.changes.push(RecordedChange { zxid, time_ms, kind, acl, other_acl, number, path_bytes, previous_bytes, encoded });
         }
         batch.encoded = all.to_vec();

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const PREFIX: &str = "changes.";
 /// Seeds the checksums, so that files in another format are dropped.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 /// A record's length and checksum.
 const HEADER_BYTES: usize = 16;
 /// Distance between the offsets that a file's index holds.
@@ -23,6 +23,11 @@ const SEEK_BYTES: u64 = 32 << 10;
 const IO_BYTES: usize = 256 << 10;
 /// A file takes a sixteenth of the limit, within this range.
 const FILE_BYTES: (u64, u64) = (4 << 10, 8 << 20);
+
+/// Returns whether a file in the data directory belongs to the change feed.
+pub fn is_change_file(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
 
 /// The disk space of the change files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -130,6 +135,7 @@ pub(super) struct ChangeFiles {
     end: FeedPosition,
     /// The last file takes further records. One from an earlier run does not, because it may have an invalid tail.
     is_appendable: bool,
+    has_dropped: bool,
 }
 
 impl ChangeFiles {
@@ -158,6 +164,11 @@ impl ChangeFiles {
         self.bytes
     }
 
+    /// Returns whether recorded changes have been given up in this run.
+    pub fn has_dropped(&self) -> bool {
+        self.has_dropped
+    }
+
     /// Drops the batches that end after `until`, and an invalid tail.
     fn truncate<D: Disk>(&mut self, disk: &D, until: Zxid) {
         (self.end, self.is_appendable) = (FeedPosition::default(), false);
@@ -176,6 +187,7 @@ impl ChangeFiles {
 
     /// Drops the oldest `count` files.
     fn drop_oldest<D: Disk>(&mut self, disk: &D, count: usize) {
+        self.has_dropped |= count > 0;
         for file in self.files.drain(..count) {
             remove(disk, &file);
             self.bytes -= file.bytes;
@@ -218,6 +230,7 @@ impl ChangeFiles {
                 end = batch.end;
             }
             self.trim(disk, limits, records.len() as u64, now_ms);
+            self.has_dropped |= records.len() as u64 > limits.bytes_max;
             if (1..=limits.bytes_max).contains(&(records.len() as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
                     Ok(file) => sizes.into_iter().for_each(|(batch, bytes)| file.note(batch, bytes)),

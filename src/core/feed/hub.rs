@@ -53,6 +53,8 @@ pub struct FeedStats {
 struct RecordedRange {
     /// The position of the tree that was last loaded, at startup or from a peer's snapshot.
     loaded_at: FeedPosition,
+    trees_loaded: u64,
+    has_overflowed: bool,
     /// [`DeletedAcls`] has seen every batch after `indexed_after`, up to `end`.
     indexed_after: Zxid,
     end: FeedPosition,
@@ -68,6 +70,7 @@ pub struct FeedHub {
     pub(super) config: FeedConfig,
     is_disabled: AtomicBool,
     is_activated: AtomicBool,
+    copy_bytes_max: OnceLock<usize>,
     range: Mutex<RecordedRange>,
     /// Locked for writing only for the few batches that add to it, so readers rarely delay the pipeline.
     deleted: RwLock<DeletedAcls>,
@@ -78,6 +81,15 @@ pub struct FeedHub {
 impl FeedHub {
     pub fn new(config: FeedConfig) -> FeedHub {
         FeedHub { config, ..FeedHub::default() }
+    }
+
+    /// Limits the node data that the record of one batch copies from the tree: see `recorder`. Call before the server starts.
+    pub fn limit_copies(&self, bytes_max: usize) {
+        self.copy_bytes_max.set(bytes_max).expect("the limit is set once");
+    }
+
+    pub(crate) fn copy_bytes_max(&self) -> usize {
+        self.copy_bytes_max.get().copied().unwrap_or(usize::MAX)
     }
 
     /// Rejects feed requests and ignores feed marks. Call before the server starts.
@@ -91,13 +103,19 @@ impl FeedHub {
 
     /// Records every batch that the pipeline begins to apply from now on.
     pub fn activate(&self) {
-        self.is_activated.store(self.is_enabled(), Ordering::Relaxed);
+        if self.is_enabled() && !self.is_activated.swap(true, Ordering::Relaxed) {
+            self.wake_writer.get().into_iter().for_each(|wake| wake());
+        }
+    }
+
+    pub(super) fn is_activated(&self) -> bool {
+        self.is_activated.load(Ordering::Relaxed)
     }
 
     /// Returns whether the pipeline must record changes.
     #[inline]
     pub(crate) fn is_recording(&self) -> bool {
-        self.config.always_buffer || self.is_activated.load(Ordering::Relaxed)
+        self.config.always_buffer || self.is_activated()
     }
 
     /// Sets the function that is called when `FeedArchive::write` has new work, and again when that work becomes urgent.
@@ -117,7 +135,7 @@ impl FeedHub {
         }
         range.end = batch.end;
         if range.queue_bytes > self.queue_bytes_max() {
-            (range.queue, range.queue_bytes) = (Vec::new(), 0);
+            (range.queue, range.queue_bytes, range.has_overflowed) = (Vec::new(), 0, true);
         }
         let before = range.queue_bytes;
         range.queue_bytes += batch.memory_bytes();
@@ -153,12 +171,13 @@ impl FeedHub {
 
     /// Applies and records a batch that the last run logged but did not write to the change files.
     pub fn replay(&self, state: &mut TreeState, batch: &Batch) {
-        self.record(&Arc::new(ChangeRecorder::apply_batch(state, batch)));
+        self.record(&Arc::new(ChangeRecorder::apply_batch(state, batch, self.copy_bytes_max())));
     }
 
     pub(crate) fn set_loaded_at(&self, cluster: u128, position: LogPosition) {
         let (mut range, position) = (self.range(), feed_position(cluster, position));
         range.loaded_at = position;
+        range.trees_loaded += 1;
         self.enqueue(range, Arc::new(ChangeBatch::at(position)));
     }
 
@@ -168,6 +187,12 @@ impl FeedHub {
         if range.end.zxid < position.zxid {
             self.enqueue(range, Arc::new(ChangeBatch::at(position)));
         }
+    }
+
+    /// Returns whether this run has lost batches on their way to the change files, or may have missed a feed mark in a peer's snapshot.
+    pub(super) fn has_gap(&self) -> bool {
+        let range = self.range();
+        range.has_overflowed || range.trees_loaded > 1
     }
 
     pub(super) fn loaded_at(&self) -> FeedPosition {

@@ -1,4 +1,7 @@
 //! Records the node changes of a batch while its transactions are applied.
+//!
+//! Previous values, and the data that accompanies a setACL, are copied from the tree, so small transactions can make a large record. Once
+//! a batch has used up its budget for such copies, they are left out. A consumer that needs the data of such a setACL gets a final error.
 
 use super::batch::{AclIndex, ChangeBatch, NodeState};
 use crate::tree::owner::NodeOwner;
@@ -6,11 +9,11 @@ use crate::tree::replacement::PARTS;
 use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, NodeRef, OpResult, TreeState, TreeView, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::FeedChangeKind;
-use falconer_wire::record::Stat;
+use falconer_wire::record::{Acl, Stat};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn, Origin};
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// Previous values beyond this size per transaction are not recorded, so that deleting a subtree does not copy it. One always is.
 const PREVIOUS_BYTES_MAX: usize = 4 << 20;
@@ -23,7 +26,7 @@ pub(crate) fn is_mark(txn: &ArchivedTxn<'_>) -> bool {
 /// A node as it was before the current transaction.
 struct SavedNode {
     path: Range<usize>,
-    /// `None` beyond [`PREVIOUS_BYTES_MAX`], and `Some(None)` for null data.
+    /// `None` beyond [`PREVIOUS_BYTES_MAX`] or for a setACL, and `Some(None)` for null data.
     data: Option<Option<Range<usize>>>,
     stat: Stat,
     /// Only for a node whose ACL the transaction sets.
@@ -42,7 +45,7 @@ impl SavedNodes {
     fn save(&mut self, path: &str, node: NodeRef<'_>, acl: Option<AclIndex>) {
         let (path_start, data_start) = (self.paths.len(), self.data.len());
         self.paths.push_str(path);
-        let data = (data_start < PREVIOUS_BYTES_MAX).then(|| {
+        let data = (data_start < PREVIOUS_BYTES_MAX && acl.is_none()).then(|| {
             self.data.extend_from_slice(node.data()?);
             Some(data_start..self.data.len())
         });
@@ -78,21 +81,23 @@ pub(crate) struct ChangeRecorder {
     /// The batch's ACLs by address. The batch holds them, so no address is reused.
     acl_indexes: BTreeMap<usize, AclIndex>,
     saved: SavedNodes,
+    copy_bytes_left: usize,
 }
 
 impl ChangeRecorder {
     /// `tree`: the state before the batch.
-    pub fn new(tree: &TreeView, batch: &Batch) -> ChangeRecorder {
+    pub fn new(tree: &TreeView, batch: &Batch, copy_bytes_max: usize) -> ChangeRecorder {
         ChangeRecorder {
             batch: ChangeBatch::with_capacity(batch, tree.applied()),
             acl_indexes: BTreeMap::new(),
             saved: SavedNodes::default(),
+            copy_bytes_left: copy_bytes_max,
         }
     }
 
     /// Applies a batch that no shard needs, and returns its changes.
-    pub(super) fn apply_batch(tree: &mut TreeState, batch: &Batch) -> ChangeBatch {
-        let (mut recorder, mut applied) = (ChangeRecorder::new(tree, batch), ApplyOutput::default());
+    pub(super) fn apply_batch(tree: &mut TreeState, batch: &Batch, copy_bytes_max: usize) -> ChangeBatch {
+        let (mut recorder, mut applied) = (ChangeRecorder::new(tree, batch, copy_bytes_max), ApplyOutput::default());
         let mut ahead = TreeState::ahead(batch.txns());
         for txn in batch.txns() {
             ahead.step(tree);
@@ -105,9 +110,42 @@ impl ChangeRecorder {
     /// Applies the next transaction of the batch and records its changes. Fills `applied` with both results and paths. The caller must
     /// publish or settle the tree after the last one.
     pub fn apply<'t>(&mut self, tree: &mut TreeState, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>) {
-        self.before_txn(tree, txn);
-        tree.apply_unsettled(txn, applied, ApplyOptions { results: true, paths: true });
-        self.after_txn(tree, txn, applied);
+        const OPTIONS: ApplyOptions = ApplyOptions { results: true, paths: true };
+        // The most common writes change one node, whose previous value can go directly into the record.
+        let (write, kind) = match &txn.op {
+            ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => (write, FeedChangeKind::Created),
+            ArchivedOp::Change(write @ ArchivedChange::SetData { path, .. }) => {
+                self.push_previous(tree.find(path).map(|node| (node.data(), node.stat())));
+                (write, FeedChangeKind::DataChanged)
+            }
+            _ => {
+                self.before_txn(tree, txn);
+                tree.apply_unsettled(txn, applied, OPTIONS);
+                return self.after_txn(tree, txn, applied);
+            }
+        };
+        tree.apply_unsettled(txn, applied, OPTIONS);
+        debug_assert!(applied.changes.len() <= 1, "a create or setData changes one node");
+        let Some(change) = applied.changes.first().filter(|change| is_reported(&change.path)) else { return self.batch.discard_previous() };
+        let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
+        self.batch.push(txn, kind, &change.path, written_by(txn, write, &applied.results[0]), acls);
+    }
+
+    /// Charges a copy to the budget. The last one may exceed it, so that a node of any size can be recorded.
+    #[inline]
+    fn may_copy(&mut self, data: &[u8]) -> bool {
+        let left = self.copy_bytes_left;
+        self.copy_bytes_left = left.saturating_sub(data.len());
+        left > 0 || data.is_empty()
+    }
+
+    #[inline]
+    fn push_previous(&mut self, previous: Option<NodeState<'_>>) {
+        if let Some(node @ (data, _)) = previous
+            && self.may_copy(data.unwrap_or_default())
+        {
+            self.batch.push_previous(node);
+        }
     }
 
     fn before_txn(&mut self, tree: &TreeView, txn: &ArchivedTxn<'_>) {
@@ -143,7 +181,9 @@ impl ChangeRecorder {
         let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
         // A multi may change a node again, so the tree does not show the result of each change.
         let mut written = changes_of(txn).iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
-        let (is_multi, mut rewritten) = (changes_of(txn).len() > 1, BTreeMap::<&Cow<'_, str>, NodeState<'_>>::new());
+        let (is_multi, mut rewritten) = (changes_of(txn).len() > 1, BTreeMap::<&str, NodeState<'_>>::new());
+        // A saved Stat does not count the children that the same multi has created.
+        let mut restricted_parents = BTreeSet::new();
         for change in &applied.changes {
             let (kind, node) = match change.kind {
                 ChangeKind::Created => (FeedChangeKind::Created, written.next()),
@@ -151,21 +191,23 @@ impl ChangeRecorder {
                 ChangeKind::DataChanged => (FeedChangeKind::DataChanged, written.next().or_else(|| current(&change.path))),
                 ChangeKind::Deleted => (FeedChangeKind::Deleted, None),
             };
-            // A backup that is staged for a restore holds the data of every node, whatever its ACL.
-            if path::is_within(&change.path, PARTS) {
+            if !is_reported(&change.path) {
                 continue;
             }
             let (mut previous, mut stat) = (None, None);
             if change.kind != ChangeKind::Created {
-                let (in_txn, before) = (rewritten.get(&change.path).copied(), saved.find(&change.path));
+                let (in_txn, before) = (rewritten.get(&*change.path).copied(), saved.find(&change.path));
                 previous = in_txn.or_else(|| saved.state(before?));
                 stat = in_txn.map(|(_, stat)| stat).or(before.map(|node| node.stat));
             }
             let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
-            self.batch.push(txn, kind, &change.path, (node, previous), acls);
-            // The Stat does not count the children that the same multi has created.
-            let is_protected =
-                |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || stat.cversion != 0 || stat.num_children > 0 || is_multi);
+            self.push_previous(previous);
+            self.batch.push(txn, kind, &change.path, node, acls);
+            if change.kind == ChangeKind::Created && !acls.1.is_open() {
+                restricted_parents.extend(path::parent(&change.path));
+            }
+            let has_had_child = |stat: &Stat| stat.cversion != 0 || stat.num_children > 0 || restricted_parents.contains(&*change.path);
+            let is_protected = |stat: &Stat| !acls.0.is_open() && (stat.aversion != 0 || has_had_child(stat));
             if let Some(stat) = stat.filter(|stat| change.kind == ChangeKind::Deleted && is_protected(stat)) {
                 self.batch.protected.push((self.batch.changes.len() as u32 - 1, stat.czxid.into()));
             }
@@ -176,10 +218,11 @@ impl ChangeRecorder {
         for before in &saved.nodes {
             if let Some(previous_acl) = before.acl
                 && let path = &saved.paths[before.path.clone()]
-                && let Some(node) = tree.find(path).filter(|_| !path::is_within(path, PARTS))
+                && let Some(node) = tree.find(path).filter(|_| is_reported(path))
             {
                 let acls = (self.index_of(tree, node.acl_id()), previous_acl);
-                self.batch.push(txn, FeedChangeKind::AclChanged, path, (Some((node.data(), node.stat())), None), acls);
+                let data = node.data().filter(|data| self.may_copy(data));
+                self.batch.push(txn, FeedChangeKind::AclChanged, path, Some((data, node.stat())), acls);
             }
         }
         self.saved = saved;
@@ -196,10 +239,21 @@ impl ChangeRecorder {
         self.batch
     }
 
+    #[inline]
     fn index_of(&mut self, tree: &TreeView, id: AclId) -> AclIndex {
-        let Some(acl) = tree.closed_acl(id) else { return AclIndex::OPEN };
+        tree.closed_acl(id).map_or(AclIndex::OPEN, |acl| self.intern(acl))
+    }
+
+    #[inline(never)]
+    fn intern(&mut self, acl: Arc<[Acl]>) -> AclIndex {
         *self.acl_indexes.entry(acl.as_ptr() as usize).or_insert_with(|| self.batch.add_acl(acl))
     }
+}
+
+/// A backup that is staged for a restore holds the data of every node, whatever its ACL.
+#[inline]
+fn is_reported(path: &str) -> bool {
+    !path::is_within(path, PARTS)
 }
 
 fn changes_of<'a, 't>(txn: &'a ArchivedTxn<'t>) -> &'a [ArchivedChange<'t>] {
@@ -211,6 +265,7 @@ fn changes_of<'a, 't>(txn: &'a ArchivedTxn<'t>) -> &'a [ArchivedChange<'t>] {
 }
 
 /// Returns the node immediately after a successful create or setData.
+#[inline]
 fn written_by<'a>(txn: &ArchivedTxn<'_>, change: &'a ArchivedChange<'_>, result: &OpResult) -> Option<NodeState<'a>> {
     match (change, result) {
         (ArchivedChange::Create { data, owner, .. }, OpResult::Created { .. }) => {

@@ -113,7 +113,7 @@ impl CommittedBatch {
 
     /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
     pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: Option<&FeedHub>) -> CommittedBatch {
-        let mut recorder = feed.filter(|feed| feed.is_recording()).map(|_| ChangeRecorder::new(state, &batch));
+        let mut recorder = feed.filter(|feed| feed.is_recording()).map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
         let count = batch.header().count as usize;
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));

@@ -260,6 +260,7 @@ fn encode_changes(
     work: &mut u64,
 ) -> (ScanOutcome, u64) {
     let (mut encoder, mut cursor, mut count, mut bytes) = (ChangesEncoder::begin(out), consumer.cursor, 0, 0);
+    let mut incomplete = None;
     let (outcome, scanned) = history.scan(&mut cursor, permissions, |batch, group, access| {
         let position = FeedPosition { zxid: group[0].zxid, ..batch.end };
         for change in group {
@@ -276,6 +277,9 @@ fn encode_changes(
                 add(FeedChange { kind, path: batch.path(change), data: None, stat: None });
             } else if consumer.filter.omits_data {
                 add(batch.decoded(change));
+            } else if batch.lacks_data(change) {
+                incomplete = Some(batch.end.zxid);
+                return false;
             } else {
                 encoder.add_change(position, change.time_ms).extend_from_slice(batch.encoded(change));
                 bytes += batch.encoded(change).len();
@@ -285,6 +289,10 @@ fn encode_changes(
         bytes < room
     });
     *work += scanned;
+    if let Some(oldest) = incomplete {
+        out.clear();
+        return (ScanOutcome::Failed(FeedError::TooOld { oldest }), 0);
+    }
     // A marker vouches for its position, so none is sent before the scan has found the cursor in the history.
     let is_verified = outcome == ScanOutcome::CaughtUp || scanned > 0;
     let reached = cursor.position.zxid;

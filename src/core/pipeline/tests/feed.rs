@@ -112,3 +112,25 @@ fn watchers_that_wait_for_a_flush_do_not_hold_up_consumers() {
     server.shards[0].resume();
     assert!(server.shards[0].conns().any(|conn| conn.id == consumer.conn && conn.unsent() > 0));
 }
+
+#[test]
+fn data_beyond_the_copy_limit_ends_only_the_feeds_that_need_it() {
+    let mut server = SoloServer::new();
+    server.pipeline.feed.limit_copies(1500);
+    let [needs_data, elsewhere, writer] = [server.session(0), server.session(0), server.session(1)];
+    server.call(writer, &create("/a"));
+    server.call(writer, &Request::SetData { path: "/a".into(), data: Some(&[7; 1000]), version: -1 });
+    request(&mut server, needs_data, start("/a", FeedStart::Now, 0));
+    request(&mut server, elsewhere, start("/b", FeedStart::Now, 0));
+    let mut messages_after_batch = |set_acls: i32, created: &str| {
+        (0..set_acls).for_each(|xid| server.send(writer, xid, &Request::SetAcl { path: "/a".into(), acl: OPEN_ACL, version: -1 }));
+        server.send(writer, set_acls, &create(created));
+        server.settle();
+        [needs_data, elsewhere].map(|consumer| server.frames(consumer).remove(0).1)
+    };
+    let [within, _] = messages_after_batch(2, "/b");
+    assert!(matches!(decode(&within), FeedMessage::Changes { groups, .. } if groups[1].changes[0].data == Some(&[7; 1000])));
+    let [beyond, other] = messages_after_batch(3, "/b/c");
+    assert!(matches!(decode(&beyond), FeedMessage::Error(FeedError::TooOld { .. })));
+    assert!(matches!(decode(&other), FeedMessage::Changes { groups, .. } if groups[0].changes[0].path == "/b/c"));
+}

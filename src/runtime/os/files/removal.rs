@@ -5,6 +5,7 @@
 
 use super::private_options;
 use crate::os::sys;
+use falconer_core::feed::is_change_file;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -19,7 +20,9 @@ const GRACE: Duration = Duration::from_millis(200);
 
 /// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join it.
 pub fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
-    let file = private_options().open(path).ok();
+    // A change file must free its space at once, and syncing it would write data that is about to be discarded.
+    let is_gradual = !path.file_name().is_some_and(|name| is_change_file(&name.to_string_lossy()));
+    let file = is_gradual.then(|| private_options().open(path).ok()).flatten();
     std::fs::remove_file(path)?;
     let is_large = |file: &File| file.metadata().is_ok_and(|metadata| metadata.len() > CHUNK_BYTES);
     // If anything fails from here on, closing the file frees the remaining blocks.
