@@ -1,11 +1,12 @@
 //! A running server in the simulator: the production pipeline and shards, with queues in place of rings, mailboxes and background threads.
 //! External effects are emitted as [`ProcessEffect`]. It accesses the disk only to start and to load snapshots.
 
+use crate::archive::SimArchive;
 use crate::links::SimPeerLinks;
 use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
 use falconer_core::conn_id::ConnId;
-use falconer_core::feed::{ArchiveRead, FeedArchive, FeedConfig, FeedHub};
+use falconer_core::feed::{ArchiveRead, FeedConfig, FeedHub};
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{FromSequencer, next_record};
 use falconer_core::integrity::IntegrityConfig;
@@ -166,7 +167,7 @@ pub struct SimProcess {
     pub pipeline: Pipeline,
     pub(crate) feed: Arc<FeedHub>,
     /// `None` if the run has no consumers.
-    archive: Option<FeedArchive<Rc<SimDisk>>>,
+    archive: Option<SimArchive>,
     published: Vec<Arc<CommittedBatch>>,
     /// Maximum number of batches by which a shard may lag.
     ring_slots: usize,
@@ -283,7 +284,7 @@ impl SimProcess {
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
         let checks = IntegrityConfig { scrub_interval_ms: if settings.scrubs { SCRUB_INTERVAL_MS } else { 0 }, was_reloaded: false };
         let mut process = SimProcess {
-            archive: settings.has_consumers.then(|| FeedArchive::new(disk.clone(), feed.clone())),
+            archive: settings.has_consumers.then(|| SimArchive::new(disk.clone(), feed.clone(), settings.seed)),
             feed,
             incarnation,
             reads: settings.version,
@@ -374,12 +375,12 @@ impl SimProcess {
             shard.replica.long_reply(read.answer());
         }
         if let Some((read, archive)) = shard.archive_read.take().zip(self.archive.as_mut()) {
-            let source = self.pipeline.backup_source().map(|source| source.into_archive_source(HASH_SEED, u64::MAX));
-            shard.replica.archive_reply(archive.read(source, read, now_ms));
+            shard.replica.archive_reply(archive.read(&self.pipeline, HASH_SEED, read, now_ms));
         }
         if now_ms >= shard.next_tick_ms {
             shard.next_tick_ms = now_ms + TICK_MS;
             shard.replica.tick();
+            self.archive.iter_mut().for_each(|archive| archive.tick(now_ms));
         }
         self.act(k);
         !self.requests[k].is_empty() || !self.notices.is_empty() || self.pipeline.next_shard_message().is_some() || self.has_reads(k)
