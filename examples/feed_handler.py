@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """A handler that processes each event once, by committing its checkpoint in the same SQLite transaction as its work.
 
-    examples/feed_handler.py URL,... ORDERS DATABASE
+    examples/feed_handler.py SERVER,... ORDERS DATABASE
 
 Adds the number in each node that is created below ORDERS to a total in DATABASE. See docs/recipes/events.md.
 """
@@ -9,23 +9,23 @@ Adds the number in each node that is created below ORDERS to a total in DATABASE
 import sqlite3
 import sys
 
-from feed_client import Change, PositionLost, follow
+from falconer_feed import Change, Feed, FeedError
 
 
 def amount(change: Change) -> int:
     """Data that is not a number of up to 15 characters counts as 0. SQLite's integers have 64 bits."""
     try:
-        return int(change.data) if change.kind in ("created", "existing") and len(change.data) <= 15 else 0
+        return int(change.data) if change.kind in ("created", "existing") and change.data and len(change.data) <= 15 else 0
     except ValueError:
         return 0
 
 
-def handle(urls: list[str], orders: str, database: sqlite3.Connection) -> None:
+def handle(servers: str, orders: str, database: sqlite3.Connection) -> None:
     with database:
         database.execute("CREATE TABLE IF NOT EXISTS ledger (id INTEGER PRIMARY KEY, total INTEGER, position TEXT)")
         database.execute("INSERT OR IGNORE INTO ledger VALUES (1, 0, NULL)")
     total, position = database.execute("SELECT total, position FROM ledger").fetchone()
-    for event in follow(urls, orders, position):
+    for event in Feed(servers, orders, start=position or "snapshot"):
         total += sum(map(amount, event.changes))
         with database:
             # The old position is the condition, so a second process cannot commit the same event.
@@ -41,8 +41,8 @@ def main() -> None:
     if len(sys.argv) != 4:
         sys.exit(__doc__)
     try:
-        handle(sys.argv[1].split(","), sys.argv[2], sqlite3.connect(sys.argv[3]))
-    except PositionLost as error:
+        handle(sys.argv[1], sys.argv[2], sqlite3.connect(sys.argv[3]))
+    except (FeedError, ValueError) as error:
         sys.exit(str(error))
 
 

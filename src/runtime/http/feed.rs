@@ -27,6 +27,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 const CREDIT_BYTES: u32 = 256 << 10;
+/// Release 0.2.0 ignores filters and further paths, and does not send this header.
+const VERSION_HEADER: (&str, &str) = ("falconer-feed-version", "2");
 const SESSION_MS: u32 = 30_000;
 /// Longest time that a consumer's thread blocks. It then sends pings, and checks whether the caller has disconnected.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -70,7 +72,7 @@ pub async fn stream(call: Call) -> Outcome<Response> {
         return Err(refusal);
     };
     let head = HttpResponse { status: 200, content_type: "text/event-stream", body: String::new() };
-    Ok(head.into_response().map(|_| axum::body::Body::new(EventBody { first: Some(first), chunks })))
+    Ok(([VERSION_HEADER], head).into_response().map(|_| axum::body::Body::new(EventBody { first: Some(first), chunks })))
 }
 
 /// Builds the request from the parameters. `Last-Event-ID` overrides `from`, because a browser reconnects to the original URL.

@@ -1,0 +1,150 @@
+"""Reads the feed on a client port, in a ZooKeeper session that lasts as long as the connection."""
+
+import contextlib
+import io
+import socket
+import struct
+import time
+from collections.abc import Generator, Iterator
+from typing import Any
+
+from ._events import Change, Event, Node, PositionLost, Rejected, Stat
+from ._request import KIND_NUMBERS, Request
+
+PING, CLOSE_SESSION, AUTH, FEED, FEED_SELECT = 11, -11, 100, 2020, 2023
+PING_XID, AUTH_XID, FEED_XID = -2, -4, -32
+SNAPSHOT, CHANGES = 1, 2
+KINDS = {number: kind for kind, number in KIND_NUMBERS.items()}
+LOST = {1: "too_old", 2: "restored", 3: "other_ensemble", 4: "not_in_history"}
+REJECTIONS = {
+    -1: "the server has reached its limit on watches",
+    -6: "the feed is disabled, or the server is too old for this request",
+    -8: "a path is invalid, or there are more than 64 paths or 4096 bytes of them",
+    -102: "the node's ACL denies read access",
+    -115: "authentication failed",
+    -124: "the server requires authentication",
+}
+
+
+def encode_string(text: str) -> bytes:
+    encoded = text.encode()
+    return struct.pack(">i", len(encoded)) + encoded
+
+
+def encode_start(request: Request, start: str | int) -> bytes:
+    if isinstance(start, int):
+        kind, position = 2, [0, start, 0]
+    elif start in ("now", "snapshot"):
+        kind, position = int(start == "snapshot"), [0, 0, 0]
+    else:
+        kind, position = 3, [int(part, 16) for part in start.split("-")]
+    first, *more = map(encode_string, request.paths)
+    record = first + struct.pack(">?B3Qii", request.recursive, kind, *position, 0, 0)
+    if request.is_plain:
+        return struct.pack(">ii", 1, FEED) + record
+    filters = struct.pack(">i??", sum({1 << KIND_NUMBERS[kind] for kind in request.kinds}), not request.data, request.previous)
+    return struct.pack(">ii", 1, FEED_SELECT) + record + struct.pack(">i", len(more)) + b"".join(more) + filters
+
+
+class Frame(io.BytesIO):
+    def unpack(self, layout: str) -> tuple[Any, ...]:
+        return struct.unpack(layout, self.read(struct.calcsize(layout)))
+
+    def buffer(self) -> bytes | None:
+        (size,) = self.unpack(">i")
+        return None if size < 0 else self.read(size)
+
+    def changes(self, is_snapshot: bool) -> Iterator[Change]:
+        previous = None
+        for _ in range(*self.unpack(">i")):
+            kind, path = KINDS[self.unpack("B")[0]], (self.buffer() or b"").decode()
+            node = None if kind in ("deleted", "revoked") else Node(self.buffer(), Stat(*self.unpack(">4q3iq2iq")))
+            if kind == "existing" and not is_snapshot:
+                previous = node
+            else:
+                yield Change(kind, path, node.data if node else None, node.stat if node else None, previous)
+                previous = None
+
+
+class Session:
+    def __init__(self, sock: socket.socket, timeout: float) -> None:
+        self.sock, self.timeout, self.input = sock, timeout, bytearray()
+        self.next_ping = float("inf")
+        self.send(struct.pack(">iqiqi16s?", 0, 0, int(timeout * 1000), 0, 16, b"", False))
+        _, granted_ms = self.receive().unpack(">ii")
+        if granted_ms <= 0:
+            raise ConnectionError("the server granted no session")
+        self.timeout = min(timeout, granted_ms / 1000)
+        self.next_ping = time.monotonic() + self.timeout / 3
+        sock.settimeout(self.timeout / 6)
+
+    def send(self, record: bytes) -> None:
+        self.sock.sendall(struct.pack(">i", len(record)) + record)
+
+    def ping_if_due(self) -> None:
+        if time.monotonic() >= self.next_ping:
+            self.send(struct.pack(">ii", PING_XID, PING))
+            self.next_ping = time.monotonic() + self.timeout / 3
+
+    def receive(self) -> Frame:
+        deadline = time.monotonic() + self.timeout
+        while len(self.input) < (end := 4 + int.from_bytes(self.input[:4])):
+            if time.monotonic() >= deadline:
+                raise TimeoutError("the server does not respond")
+            self.ping_if_due()
+            with contextlib.suppress(TimeoutError):
+                if not (received := self.sock.recv(1 << 16)):
+                    raise ConnectionError("the server closed the connection")
+                self.input += received
+                deadline = time.monotonic() + self.timeout
+        frame = Frame(self.input[4:end])
+        del self.input[:end]
+        return frame
+
+    def receive_message(self) -> Frame:
+        while True:
+            frame = self.receive()
+            xid, _, code = frame.unpack(">iqi")
+            if code:
+                raise Rejected(REJECTIONS[code]) if code in REJECTIONS else ConnectionError(f"the server responded with error {code}")
+            if xid == FEED_XID:
+                return frame
+
+
+def decode_events(session: Session, expects_snapshot: bool) -> Iterator[Event]:
+    nodes: list[Change] = []
+    while True:
+        message = session.receive_message()
+        (kind,) = message.unpack("B")
+        if kind == SNAPSHOT:
+            message.unpack(">q")
+            nodes += message.changes(is_snapshot=True)
+        elif kind == CHANGES:
+            cluster, end_zxid, end_chain, groups = message.unpack(">3Qi")
+            zxid = None
+            for _ in range(groups):
+                zxid, chain, time_ms = message.unpack(">2Qq")
+                yield Event(f"{cluster:016x}-{zxid:x}-{chain:016x}", list(message.changes(is_snapshot=False)), time_ms=time_ms)
+            if zxid != end_zxid:
+                yield Event(f"{cluster:016x}-{end_zxid:x}-{end_chain:016x}", nodes, expects_snapshot)
+                nodes, expects_snapshot = [], False
+        else:
+            (number,) = message.unpack("B")
+            raise PositionLost(LOST[number]) if number in LOST else ConnectionError(f"the server ended the feed with error {number}")
+
+
+def read_events(sock: socket.socket, request: Request, start: str | int) -> Generator[Event, None, None]:
+    try:
+        session = Session(sock, request.timeout)
+        try:
+            if request.auth:
+                session.send(struct.pack(">3i", AUTH_XID, AUTH, 0) + encode_string("digest") + encode_string(":".join(request.auth)))
+            session.send(encode_start(request, start))
+            for event in decode_events(session, start == "snapshot"):
+                yield event
+                session.ping_if_due()
+        finally:
+            with contextlib.suppress(OSError):
+                session.send(struct.pack(">ii", 2, CLOSE_SESSION))
+    except (struct.error, KeyError, UnicodeDecodeError) as error:
+        raise ConnectionError(f"the server sent a malformed message: {error!r}") from error

@@ -1,0 +1,176 @@
+"""The Python package, on both kinds of port. test_feed_recipes.py runs the examples with its wheel."""
+
+import itertools
+import signal
+import ssl
+import sys
+import threading
+import time
+
+import pytest
+import servers
+import wire
+from admin_client import wait_until_ready, with_admin_port
+from test_change_feed import ANN, SETTINGS, connect, metric
+from test_tls import tls_settings
+
+sys.path.insert(0, str(servers.ROOT / "clients" / "python"))
+from falconer_feed import Cache, Feed, FeedError, PositionLost, Rejected, Unreachable  # noqa: E402
+
+pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
+
+SUPER = {"DigestAuthenticationProvider.superDigest": "super:lK75jTNcA+U9vtVEw5vB51mj/w4="}
+
+
+@pytest.fixture(params=["client port", "admin port"])
+def served(request, make_server):
+    """A server, its address for the package, and a session of the user ann."""
+    server = wait_until_ready(make_server(with_admin_port(SETTINGS)).start())
+    ann = connect(server.port)
+    ann.auth("digest", b"ann:pw")
+    return server, server.hosts if request.param == "client port" else f"http://127.0.0.1:{server.settings['admin.serverPort']}", ann
+
+
+def changes(feed):
+    return next(event for event in feed if event.changes).changes
+
+
+def paths(feed, count):
+    return [changes(feed)[0].path for _ in range(count)]
+
+
+def test_starts_filters_and_previous_values(served):
+    _, address, client = served
+    client.create("/a b+é", b"\xff", flags=wire.EPHEMERAL)
+    client.create("/b", None)
+    with Feed(address, ["/b", "/a b+é"], previous=True) as feed:
+        snapshot, created = next(feed), client.exists("/a b+é")
+        assert snapshot.is_snapshot
+        assert [(node.data, node.stat) for node in snapshot.changes] == [(b"\xff", created), (None, client.exists("/b"))]
+        client.create("/elsewhere")
+        client.multi((wire.DELETE, wire.path_version("/a b+é")), (wire.CREATE, wire.create_record("/b/c", b"1")))
+        stat = client.set_data("/b/c", b"2")
+        assert [(change.kind, change.previous) for change in changes(feed)] == [("deleted", (b"\xff", created)), ("created", None)]
+        assert [(change.data, change.previous.data, change.stat) for change in changes(feed)] == [(b"2", b"1", stat)]
+    for start in (snapshot.position, snapshot.zxid):
+        with Feed(address, "/", start=start, kinds=["data_changed"], data=False) as feed:
+            assert [(change.path, change.data) for change in changes(feed)] == [("/b/c", None)]
+    with Feed(address, "/b", start="now", recursive=False) as feed:
+        assert next(feed).changes == []
+        client.delete("/b/c")
+        client.delete("/b")
+        assert paths(feed, 1) == ["/b"]
+    with Feed(address, "/", start=f"{1:016}-1-{1:016}") as feed:
+        for _ in range(2):
+            with pytest.raises(PositionLost, match="other_ensemble"):
+                next(feed)
+        feed.restart()
+        assert next(feed).is_snapshot
+
+
+def test_a_checkpoint_repeats_only_the_event_in_progress(server, client, base, tmp_path):
+    file = tmp_path / "checkpoint"
+    with Feed(server.hosts, base, checkpoint=file) as feed:
+        assert next(feed).is_snapshot
+        created = [client.create(f"{base}/{number}") for number in range(3)]
+        assert paths(feed, 2) == created[:2]
+        with pytest.raises(FeedError, match="another consumer"):
+            Feed(server.hosts, base, checkpoint=file)
+    with pytest.raises(FeedError, match="not a checkpoint of"):
+        Feed(server.hosts, "/other", checkpoint=file)
+    for path in created[1:]:
+        with Feed(server.hosts, base, checkpoint=file) as feed:
+            assert paths(feed, 1) == [path]
+            feed.commit()
+    file.write_text("notes")
+    with pytest.raises(FeedError, match="not a checkpoint of"):
+        Feed(server.hosts, base, checkpoint=file)
+    assert file.read_text() == "notes"
+
+
+def test_the_cache_follows_permissions(served):
+    server, address, ann = served
+    for path in ("/app", "/app/a", "/app/a/b", "/app/ab"):
+        ann.create(path, b"0")
+    with Cache(Feed(address, "/app")) as cache:
+        assert (len(cache), cache.is_connected) == (4, True)
+        ann.ok(wire.SET_ACL, wire.set_acl_record("/app/a", ANN))
+        assert cache.wait_for(lambda: sorted(cache) == ["/app", "/app/ab"], 20)
+        stat = ann.set_data("/app/a/b", b"1")
+        ann.ok(wire.SET_ACL, wire.set_acl_record("/app/a", wire.OPEN))
+        assert cache.wait_for(lambda: cache.get("/app/a/b") == (b"1", stat), 20)
+        ann.ok(wire.SET_ACL, wire.set_acl_record("/app", ANN))
+        assert cache.wait_for(lambda: not cache, 20)
+        server.kill()
+        wire.eventually(lambda: not cache.is_connected)
+        server.start()
+        with pytest.raises(Rejected, match="ACL"):
+            cache.wait_for(lambda: False, 20)
+
+
+def test_another_thread_or_a_signal_handler_can_close_a_feed(served):
+    server, address, _ = served
+    handler = signal.signal(signal.SIGUSR1, lambda *_: feed.close())
+    for by_signal in (False, True):
+        feed = Feed(address, "/quiet", timeout=600)
+        next(feed)
+        threading.Timer(0.1, (lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)) if by_signal else feed.close).start()
+        assert not any(event.changes for event in feed)
+    signal.signal(signal.SIGUSR1, handler)
+    wire.eventually(lambda: metric(server, "feed_consumers") == 0)
+
+
+def test_a_feed_outlives_its_session_and_killed_or_frozen_servers():
+    ensemble, numbers = servers.Ensemble(3, SETTINGS), itertools.count()
+    try:
+        with Feed(ensemble.start().hosts, "/", start="now", timeout=2) as feed:
+            next(feed)
+            for fault in (None, signal.SIGSTOP, signal.SIGKILL):
+                victim = next(server for server in ensemble.servers if server.hosts == feed.server)
+                if fault:
+                    victim.child.send_signal(fault)
+                else:
+                    wire.eventually(lambda victim=victim: metric(victim, "feed_consumers") == 0)
+                client = connect(ensemble.leader().port)
+                created = [client.create(f"/{next(numbers)}") for _ in range(3)]
+                assert paths(feed, 3) == created
+                if fault == signal.SIGSTOP:
+                    victim.child.send_signal(signal.SIGCONT)
+                    wire.eventually(lambda victim=victim: servers.mode(victim) == "follower")
+    finally:
+        ensemble.remove()
+
+
+def test_an_idle_cache_keeps_its_connection(server, base, caplog):
+    with Cache(Feed(server.hosts, base, timeout=3)):
+        time.sleep(4)
+    assert caplog.messages == []
+
+
+def test_tls_and_credentials(make_server):
+    server = wait_until_ready(make_server(with_admin_port(tls_settings(admin__portUnification="true") | SUPER)).start())
+    ann = connect(server.port)
+    ann.auth("digest", b"ann:pw")
+    ann.create("/secret", b"s", acl=ANN)
+    client_port, admin_port = f"localhost:{server.settings['secureClientPort']}", f"https://localhost:{server.settings['admin.serverPort']}"
+    for address, auth in ((client_port, ("ann", "pw")), (admin_port, ("super", "secret"))):
+        with Cache(Feed(address, "/secret", tls=wire.as_alice(), auth=auth)) as cache:
+            assert cache["/secret"].data == b"s"
+        with pytest.raises(Rejected, match="certificate"):
+            Cache(Feed(address, "/secret", tls=ssl.create_default_context(), auth=auth))
+        with pytest.raises(Rejected):
+            Cache(Feed(address, "/secret", tls=wire.as_alice(), auth=(auth[0], "wrong")))
+
+
+def test_mistakes_are_errors(make_server):
+    server = wait_until_ready(make_server(with_admin_port() | {"feed.enabled": "false"}).start())
+    admin = f"127.0.0.1:{server.settings['admin.serverPort']}"
+    mistakes = [{"servers": ""}, {"servers": f"{server.hosts}/chroot"}, {"paths": []}, {"paths": "a"}, {"start": "5"}, {"kinds": "deleted"}]
+    for mistake in [*mistakes, {"servers": f"http://{admin}", "tls": wire.as_alice()}]:
+        with pytest.raises(ValueError):
+            Feed(**{"servers": server.hosts, "paths": "/"} | mistake)
+    for address in (server.hosts, f"http://{admin}"):
+        with pytest.raises(Rejected, match="disabled"):
+            next(Feed(address, "/"))
+    with pytest.raises(Unreachable):
+        next(Feed([admin, f"http://{server.hosts}"], "/", timeout=0.3))
