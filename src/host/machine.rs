@@ -52,7 +52,9 @@ impl Machine {
         let mut cpus = read_cpus(Path::new("/sys/devices"), &allowed, cgroup::cpuset());
         let interrupts = device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
         cpus.iter_mut().for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
-        let quota = std::thread::available_parallelism().ok().map(usize::from).filter(|quota| *quota < allowed.len());
+        // The result is also limited by the affinity, which a running server has narrowed.
+        let affinity = process::background_cpus().len();
+        let quota = std::thread::available_parallelism().ok().map(usize::from).filter(|quota| *quota < affinity);
         Machine { cpus, quota }
     }
 

@@ -46,8 +46,10 @@ impl ThreadPlacement {
             Pinning::Auto => ThreadPlacement::automatic(machine, config),
         };
         let serial = placement.serial_cpus(machine);
-        let spare = machine.numbers(|cpu| cpu.access == CpuAccess::Allowed && serial.iter().all(|taken| taken.core != cpu.core));
-        placement.background = if spare.is_empty() { machine.allowed() } else { spare };
+        let is_spare = |cpu: &HardwareThread| cpu.access == CpuAccess::Allowed && serial.iter().all(|taken| taken.core != cpu.core);
+        // A thread that starts on an isolated CPU stays there, beside whatever is pinned to it.
+        let choices = [machine.numbers(|cpu| is_spare(cpu) && !cpu.is_isolated), machine.numbers(is_spare), machine.allowed()];
+        placement.background = choices.into_iter().find(|cpus| !cpus.is_empty()).unwrap_or_default();
         let pipeline = placement.pipeline_cpu().and_then(|cpu| machine.cpu(cpu));
         placement.tree_node = pipeline.map(|cpu| cpu.node).filter(|_| machine.count(|cpu| cpu.node) > 1);
         placement.review_serial_threads(machine, &serial);

@@ -25,11 +25,11 @@ def library(tmp_path_factory):
 
 
 class FakeMachine:
-    """A sysfs tree with two threads per core, mounted in a namespace of its own for each command."""
+    """A sysfs tree that is mounted in a namespace of its own for each command. `slow` and `excluded` are numbers of cores."""
 
-    def __init__(self, root, library, cores, per_cache, per_node, per_socket, isolated=()):
+    def __init__(self, root, library, cores, per_cache, per_node, per_socket, isolated=(), smt=2, slow=(), excluded=()):
         self.cores, self.per_cache, self.per_node, self.log = cores, per_cache, per_node, root / "affinities"
-        cpus = range(2 * cores)
+        self.cpus = cpus = range(smt * cores)
 
         def write(name, value):
             path = root / "system" / name
@@ -44,16 +44,17 @@ class FakeMachine:
             write(f"cpu/cpu{cpu}/topology/core_id", cpu % cores % per_socket)
             write(f"cpu/cpu{cpu}/topology/thread_siblings_list", self.group(cpu, 1))
             write(f"cpu/cpu{cpu}/topology/core_cpus_list", self.group(cpu, 1))
+            write(f"cpu/cpu{cpu}/cpu_capacity", 600 if cpu % cores in slow else 1024)
             write(f"cpu/cpu{cpu}/cache/index3/level", 3)
             write(f"cpu/cpu{cpu}/cache/index3/shared_cpu_list", self.group(cpu, per_cache))
             write(f"node/node{cpu % cores // per_node}/cpulist", self.group(cpu, per_node))
-        mask = "".join("0" if cpu in isolated else "1" for cpu in cpus)
+        mask = "".join("0" if cpu in isolated or cpu % cores in excluded else "1" for cpu in cpus)
         environment = [f"LD_PRELOAD={library}", f"FAKE_AFFINITY={mask}", f"FAKE_AFFINITY_LOG={self.log}"]
         self.prefix = ["unshare", "--mount", "--map-root-user", "sh", "-c", MOUNT, str(root), "env", *environment]
 
     def group(self, cpu, size):
         """Returns the CPUs of the `size` neighbouring cores that include this CPU's."""
-        return [other for other in range(2 * self.cores) if other % self.cores // size == cpu % self.cores // size]
+        return [other for other in self.cpus if other % self.cores // size == cpu % self.cores // size]
 
     def run(self, *words):
         return subprocess.run([*self.prefix, servers.BINARY, *map(str, words)], capture_output=True, text=True, check=False)
@@ -66,17 +67,20 @@ class FakeMachine:
 
 
 @pytest.mark.parametrize(
-    ("layout", "settings", "server_id"),
+    ("layout", "traits", "settings", "server_id"),
     [
-        ((16, 16, 16, 16), {}, 1),
-        ((32, 8, 8, 32), {"threads.runtime": "epoll"}, 7),
-        ((64, 32, 32, 32), {}, 2),
-        ((32, 32, 32, 32, range(2, 20)), {"threads.pinning": "2-19", "tuning.apply": "dedicated"}, 1),
+        ((16, 16, 16, 16), {}, {}, 1),
+        ((32, 8, 8, 32), {}, {"threads.runtime": "epoll"}, 7),
+        ((64, 32, 32, 32), {}, {}, 2),
+        ((32, 32, 32, 32), {"isolated": range(2, 20)}, {"threads.pinning": "2-19", "tuning.apply": "dedicated"}, 1),
+        ((64, 64, 64, 64), {"smt": 1}, {}, 3),
+        ((24, 24, 24, 24), {"smt": 1, "slow": range(16)}, {}, 1),
+        ((32, 16, 16, 16), {"excluded": range(15)}, {}, 1),
     ],
-    ids=["smt", "epyc", "two-sockets", "isolcpus"],
+    ids=["smt", "epyc", "two-sockets", "isolcpus", "graviton", "hybrid", "restricted"],
 )
-def test_threads_run_where_the_plan_says(make_server, tmp_path, library, layout, settings, server_id):
-    machine = FakeMachine(tmp_path, library, *layout)
+def test_threads_run_where_the_plan_says(make_server, tmp_path, library, layout, traits, settings, server_id):
+    machine = FakeMachine(tmp_path, library, *layout, **traits)
     server = make_server(BASE | settings, flags=["--shards", "0", "--id", str(server_id)], prefix=machine.prefix).start()
     threads = machine.affinities(server)
     (pipeline,), (apply,) = threads["pipeline"], threads["apply"]
@@ -85,6 +89,8 @@ def test_threads_run_where_the_plan_says(make_server, tmp_path, library, layout,
     assert apply in machine.group(pipeline, machine.per_cache) and apply not in machine.group(pipeline, 1)
     serial_cores = set(machine.group(pipeline, 1) + machine.group(apply, 1))
     assert not serial_cores & (shards | threads[servers.BINARY.name])
+    assert serial_cores.isdisjoint(traits.get("slow", ()))
+    assert {cpu % machine.cores for cpu in shards | serial_cores}.isdisjoint(traits.get("excluded", ()))
     if "threads.pinning" in settings:
         assert shards | {pipeline, apply} == set(range(2, 20))
 
@@ -149,3 +155,7 @@ def test_an_idle_server_is_not_waiting_for_io(make_server):
     make_server(BASE, flags=["--shards", "32"]).start()
     time.sleep(0.3)
     assert min(tasks_in_io_wait() for _ in range(10)) < 16
+
+
+def test_a_serving_process_has_disabled_huge_pages(server):
+    assert "THP_enabled:\t0" in pathlib.Path(f"/proc/{server.pid}/status").read_text()

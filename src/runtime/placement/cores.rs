@@ -15,6 +15,13 @@ pub(super) struct PhysicalCore {
     is_interrupted: bool,
 }
 
+impl PhysicalCore {
+    /// Orders cores by the hardware alone, with neighbours adjacent.
+    pub fn position(&self) -> [usize; 4] {
+        [self.socket, self.node, self.cache, self.cpus[0]]
+    }
+}
+
 /// Returns the cores of these CPUs, with neighbours adjacent. The socket and node with the most interrupts come first, because they are
 /// nearest to the disk and the network card.
 pub(super) fn of(machine: &Machine, numbers: &[usize]) -> Vec<PhysicalCore> {

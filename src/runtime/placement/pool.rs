@@ -26,7 +26,7 @@ pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<Physic
             .filter(|all| !all.is_empty())
             .ok_or("no CPU is known".into());
     }
-    let all = cores::of(machine, &scheduled);
+    let mut all = cores::of(machine, &scheduled);
     let is_reserved = machine.cpus.iter().any(|cpu| cpu.access != CpuAccess::Allowed && !cpu.is_isolated);
     let neighbours = servers_on_this_host(config);
     let servers = neighbours.len().max(1);
@@ -37,10 +37,15 @@ pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<Physic
         return Err(format!("the rest of the system shares the {}", counted(all.len(), "core")));
     }
     let wanted = ThreadCounts::for_cores(config, &cores::best_first(&all)).total();
+    if config.server.id != 0 || servers > 1 {
+        // Every server must see the same parts, and the interrupts change as soon as the first one runs.
+        all.sort_by_key(PhysicalCore::position);
+    }
     let parts = cores::divide(&all, wanted, servers);
     // Without neighbours in the membership, consecutive ids still choose different parts.
     let rank = neighbours.iter().position(|id| *id == config.server.id).filter(|_| servers > 1);
-    Ok(cores::best_first(parts[rank.unwrap_or(config.server.id.into()) % parts.len()]))
+    let own: Vec<usize> = cores::spread(parts[rank.unwrap_or(config.server.id.into()) % parts.len()]).collect();
+    Ok(cores::best_first(&cores::of(machine, &own)))
 }
 
 /// Returns the ids of the members that have this server's host, including its own.

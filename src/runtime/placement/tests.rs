@@ -140,6 +140,22 @@ fn servers_on_one_machine_share_no_core() {
 }
 
 #[test]
+fn the_interrupts_of_one_server_do_not_attract_the_next() {
+    let first = pinned(&plan(&two_xeons(), "server.id = 1"));
+    let later = changed(two_xeons(), first[0]..=first[0], |cpu| cpu.interrupts = 100_000);
+    let second = plan(&later, "server.id = 2");
+    assert!(pinned(&second).iter().all(|cpu| !first.contains(cpu)), "{second}");
+}
+
+#[test]
+fn unpinned_threads_avoid_isolated_cpus_even_if_the_affinity_has_them() {
+    let container = changed(flat(32, 1), 2..=17, |cpu| cpu.is_isolated = true);
+    for toml in ["threads.pinning = \"2-17\"", "threads.pinning = \"none\""] {
+        assert_eq!(cpu_ranges(&plan(&container, toml).background), "0-1,18-31");
+    }
+}
+
+#[test]
 fn auto_pins_only_where_the_cpus_are_the_servers_own() {
     let quota = Machine { quota: Some(4), ..two_xeons() };
     for (machine, shards) in [(flat(2, 1), 2), (flat(4, 2), 6), (quota, 3), (isolating(flat(18, 1), 2..=17), 2)] {
