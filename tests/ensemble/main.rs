@@ -38,6 +38,16 @@ fn trial_if(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send
     }
 }
 
+/// Wraps a test that needs root. With `FALCONER_ROOT_TESTS=required`, a missing prerequisite is a failure.
+fn root_trial(missing: Option<String>, name: &str, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
+    match missing {
+        Some(why) if std::env::var_os("FALCONER_ROOT_TESTS").is_some_and(|value| value != "optional") => {
+            Trial::test(name, move || Err(format!("{why}; run as root, or set FALCONER_ROOT_TESTS=optional").into()))
+        }
+        missing => trial_if(missing, name, test),
+    }
+}
+
 /// Returns why the tests that write gigabytes to tmpfs do not run.
 fn missing_for_slow_test() -> Option<String> {
     if std::env::var_os("FALCONER_FULL_DISKS").is_some() { volumes::missing_tmpfs() } else { Some("set FALCONER_FULL_DISKS".into()) }
@@ -66,15 +76,15 @@ fn main() -> ExitCode {
         trial("one_way_partitions", partitions::one_way_partitions),
         trial("a_partition_between_two", partitions::a_partition_between_two),
         trial("resets_and_delays", partitions::resets_and_delays),
-        trial_if(namespaces::missing(), "lost_packets", partitions::lost_packets),
-        trial_if(volumes::missing_power_loss(), "power_loss", disks::power_loss),
+        root_trial(namespaces::missing(), "lost_packets", partitions::lost_packets),
+        root_trial(volumes::missing_power_loss(), "power_loss", disks::power_loss),
         trial_if(missing_for_slow_test(), "a_full_disk_under_a_follower", disks::a_full_disk_under_a_follower),
         trial_if(missing_for_slow_test(), "a_follower_left_behind_by_large_writes", disks::a_follower_left_behind_by_large_writes),
-        trial_if(volumes::missing_tmpfs(), "a_full_disk_under_the_leader", disks::a_full_disk_under_the_leader),
+        root_trial(volumes::missing_tmpfs(), "a_full_disk_under_the_leader", disks::a_full_disk_under_the_leader),
         trial_if(missing_for_slow_test(), "full_disks_under_all", disks::full_disks_under_all),
         trial_if(missing_for_slow_test(), "full_disks_under_two", disks::full_disks_under_two),
-        trial_if(volumes::missing_freeze(), "hanging_disks_under_leaders", disks::hanging_disks_under_leaders),
-        trial_if(volumes::missing_power_loss(), "failing_disks_under_leaders", disks::failing_disks_under_leaders),
+        root_trial(volumes::missing_freeze(), "hanging_disks_under_leaders", disks::hanging_disks_under_leaders),
+        root_trial(volumes::missing_power_loss(), "failing_disks_under_leaders", disks::failing_disks_under_leaders),
         trial("corruption_on_one_server", corruption::corruption_on_one_server),
         trial("different_entries_corrupt_on_all", corruption::different_entries_corrupt_on_all),
         trial("same_entry_corrupt_on_all", corruption::same_entry_corrupt_on_all),
