@@ -57,7 +57,7 @@ def test_tune_rejects_bad_input_and_leaves_nothing(tmp_path):
     tune = ["tune", "--goal", "p99<1s", "--dir", tmp_path, "--output"]
     assert "existing directory" in loadgen(*tune, tmp_path / "missing" / "p.toml", status=2)
     tune.append(tmp_path / "p.toml")
-    assert "unknown setting" in loadgen(*tune, "--try", "threads.nonsense=1", status=2)
+    assert "unknown setting" in loadgen(*tune, "--try", "threads.nonsense=1", "--falconer", servers.BINARY, status=2)
     assert "--rate does not apply" in loadgen(*tune, "--rate", 5, status=2)
     assert "--falconer" in loadgen(*tune, "--falconer", tmp_path / "missing", status=2)
     assert not list(tmp_path.iterdir())

@@ -1,0 +1,88 @@
+"""A server with one saturated thread or disk: where it places new connections, and what its metrics and the load generator report."""
+
+import json
+import os
+import pathlib
+import re
+import subprocess
+import time
+from contextlib import contextmanager
+
+import pytest
+import servers
+import timing
+import wire
+from slow_links import slow_down_fsync
+from test_loadgen import LOADGEN, loadgen
+
+pytestmark = [pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
+
+SETTINGS = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "threads.pipeline": "dedicated"}
+
+
+@contextmanager
+def running(*command):
+    with subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def tasks(server):
+    return {(task / "comm").read_text().strip(): task for task in pathlib.Path(f"/proc/{server.pid}/task").iterdir()}
+
+
+def loads(server):
+    return {thread["name"]: thread for thread in json.loads(servers.four_letters(server.port, b"wtop", 30))["threads"]}
+
+
+def limit_of(server, *arguments):
+    text = loadgen(*arguments, "-k", 20, "-w", 0, "-d", 4, "-t", 1, "--server", server.hosts)
+    return re.search(r"limited by +(.*)", text)[1]
+
+
+def shard_of(server, session):
+    """Returns the shard whose CPU time grows most while only this session sends requests."""
+
+    def run_ns():
+        return {name: int((task / "schedstat").read_text().split()[0]) for name, task in tasks(server).items() if "shard" in name}
+
+    before = run_ns()
+    for _ in range(1000):
+        session.call(wire.EXISTS, wire.string("/") + b"\0")
+    after = run_ns()
+    return max(after, key=lambda name: after[name] - before[name])
+
+
+def test_new_connections_avoid_a_busy_shard(make_server):
+    server = make_server(SETTINGS, flags=["--shards", "2"]).start()
+    with running(LOADGEN, "read", "-c", 1, "-o", 500, "-k", 20, "-w", 0, "-d", 60, "-t", 1, "-q", "--server", server.hosts):
+        # By their number alone, the connections would now alternate between the shards.
+        idle = [wire.open_session(server.port) for _ in range(40)]
+        time.sleep(7)
+        (low, quiet), (high, _) = sorted((thread["busy_percent"], name) for name, thread in loads(server).items() if "shard" in name)
+        sessions = [wire.open_session(server.port) for _ in range(6)]
+    timing.check(high - low > 28, f"the load kept the shards only {low:.0f} and {high:.0f} % busy")
+    assert high - low <= 28 or [shard_of(server, session) for session in sessions] == [quiet] * 6
+    assert {shard_of(server, session) for session in idle[:8]} == {"shard-0", "shard-1"}
+
+
+@pytest.mark.parametrize(("thread", "workload"), [("pipeline", "write"), ("shard-0", "read")])
+def test_a_saturated_thread_is_named(make_server, thread, workload):
+    """The thread gets a small share of one CPU, so that a light load saturates it on any machine."""
+    server = make_server(SETTINGS, flags=["--shards", "1"]).start()
+    cpu, task = max(os.sched_getaffinity(0)), int(tasks(server)[thread].name)
+    os.sched_setaffinity(task, {cpu})
+    os.setpriority(os.PRIO_PROCESS, task, 19)
+    with running("taskset", "-c", cpu, "bash", "-c", "while ((SECONDS < 60)); do :; done"):
+        limit = limit_of(server, workload, "-c", 4, "-o", 50)
+        busiest = max(loads(server).values(), key=lambda load: load["busy_percent"] + load["waiting_percent"])
+    timing.check(limit.startswith(f"the server's thread {thread},"), limit)
+    timing.check(busiest["name"] == thread, str(busiest))
+
+
+def test_a_saturated_disk_is_named(make_server):
+    server = make_server(SETTINGS, flags=["--shards", "2"])
+    slow_down_fsync(server, 100)
+    assert limit_of(server.start(), "write", "-c", 8, "-o", 4).startswith(f"the disk of {server.hosts}")
