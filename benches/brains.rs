@@ -2,14 +2,14 @@
 //! Run with `cargo bench --bench brains`. Under `cargo test --benches`, each benchmark runs once.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use falconer::peer::{FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
-use falconer::pipeline::node::SequencerConfig;
-use falconer::pipeline::prepare::PrepareConfig;
-use falconer::pipeline::replica::ShardConfig;
-use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
-use falconer::tree::TreeState;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_core::peer::{FrameReceiver, PeerHandshake, PeerHello, PeerSecretKey, SessionKeys, frame_around};
+use falconer_core::pipeline::solo::{SoloClient, SoloConfig, SoloServer};
+use falconer_core::prepare::PrepareConfig;
+use falconer_core::sequencer::SequencerConfig;
+use falconer_core::shard::ShardConfig;
+use falconer_core::tree::TreeState;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::hint::black_box;
 
 const PIPELINED: usize = 20;

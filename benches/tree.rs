@@ -4,13 +4,13 @@
 //! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and `cargo test --benches` uses 2,000. With `-- pauses`, it
 //! measures only batch times.
 
-use falconer::limits::BATCH_BYTES_POOLED;
-use falconer::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
-use falconer::tree::{ApplyOptions, ApplyOutput, TreeState, path};
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, BatchBuilder};
-use falconer::wire::txn::{Change, Op, Origin, Txn};
-use falconer::wire::zxid::Zxid;
+use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
+use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState, path};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder};
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::txn::{Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 use std::time::Instant;
 
 #[global_allocator]
@@ -204,7 +204,7 @@ fn pauses(nodes: usize) {
 }
 
 fn main() {
-    falconer::runtime::use_small_pages();
+    falconer_runtime::use_small_pages();
     let real = std::env::args().any(|arg| arg == "--bench");
     let wanted = std::env::var("NODES").ok().and_then(|n| n.parse().ok());
     let nodes = wanted.unwrap_or(if real { 1_000_000 } else { 2_000 });

@@ -1,20 +1,20 @@
 //! Benchmarks of the tree, write validation and watches. All use the same tree of 10,000 nodes in ten directories.
 
 use crate::Work;
-use falconer::limits::BATCH_BYTES_POOLED;
-use falconer::pipeline::identities::Identities;
-use falconer::pipeline::message::ConnId;
-use falconer::pipeline::prepare::{PlannedChange, Preparer, RequestContext};
-use falconer::tree::snapshot::SnapshotEncoder;
-use falconer::tree::{ApplyOptions, ApplyOutput, TreeState, path};
-use falconer::watch::{WatchKind, WatchSearch, Watches};
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::BatchBuilder;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::record::event;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
-use falconer::wire::txn::{Change, Op, Origin, Txn};
-use falconer::wire::zxid::Zxid;
+use falconer_core::acl::identities::Identities;
+use falconer_core::conn_id::ConnId;
+use falconer_core::prepare::{PlannedChange, Preparer, RequestContext};
+use falconer_core::tree::snapshot::SnapshotEncoder;
+use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState, path};
+use falconer_core::watch::{WatchKind, WatchSearch, Watches};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::BatchBuilder;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::record::event;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::txn::{Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 
 const NODES: usize = 10_000;
 const DIRECTORIES: usize = 10;

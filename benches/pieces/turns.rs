@@ -2,12 +2,12 @@
 //! collection, but not the clock reads and socket I/O of the event loop.
 
 use crate::Work;
-use falconer::pipeline::node::SequencerConfig;
-use falconer::pipeline::replica::ShardConfig;
-use falconer::server::solo::{SoloClient, SoloConfig, SoloServer};
-use falconer::tree::TreeState;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_core::pipeline::solo::{SoloClient, SoloConfig, SoloServer};
+use falconer_core::sequencer::SequencerConfig;
+use falconer_core::shard::ShardConfig;
+use falconer_core::tree::TreeState;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 
 const DATA: [u8; 100] = [7; 100];
 const PATH: &str = "/bench";

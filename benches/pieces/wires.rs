@@ -1,17 +1,17 @@
 //! Benchmarks that need no tree: codec, commit ring and log batch.
 
 use crate::Work;
-use falconer::limits::BATCH_BYTES_POOLED;
-use falconer::runtime::commit_ring::commit_ring;
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::batch::{Batch, BatchBuilder};
-use falconer::wire::code::Code;
-use falconer::wire::create_mode::CreateMode;
-use falconer::wire::record::Stat;
-use falconer::wire::request::{CreateRequest, OPEN_ACL, Request};
-use falconer::wire::response;
-use falconer::wire::txn::{Change, Op, Origin, Txn};
-use falconer::wire::zxid::Zxid;
+use falconer_runtime::commit_ring::commit_ring;
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::batch::{Batch, BatchBuilder};
+use falconer_wire::code::Code;
+use falconer_wire::create_mode::CreateMode;
+use falconer_wire::limits::BATCH_BYTES_POOLED;
+use falconer_wire::record::Stat;
+use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
+use falconer_wire::response;
+use falconer_wire::txn::{Change, Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
 const DATA: [u8; 100] = [7; 100];

@@ -3,13 +3,13 @@
 //! A get returns the load generator's data for that key at version 0, even after a set. A set returns the version encoded in its data.
 //! This is enough to pass the load generator's checks for `read`, `write` and `create`.
 
-use falconer::wire::code::Code;
-use falconer::wire::jute::{JuteReader, Malformed, write_buffer, write_string};
-use falconer::wire::record::{ConnectRequest, Stat, xid};
-use falconer::wire::request::opcode;
-use falconer::wire::response;
-use falconer::wire::zxid::Zxid;
 use falconer_loadgen::content::{Content, SizeDistribution};
+use falconer_wire::code::Code;
+use falconer_wire::jute::{JuteReader, Malformed, write_buffer, write_string};
+use falconer_wire::record::{ConnectRequest, Stat, xid};
+use falconer_wire::request::opcode;
+use falconer_wire::response;
+use falconer_wire::zxid::Zxid;
 
 /// The zxid in all responses.
 const ZXID: Zxid = Zxid::begin(256);
@@ -113,8 +113,8 @@ fn stat(version: i32, data_bytes: usize) -> Stat {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use falconer::wire::request::Request;
-    use falconer::wire::response::ReplyHeader;
+    use falconer_wire::request::Request;
+    use falconer_wire::response::ReplyHeader;
 
     fn hello() -> Vec<u8> {
         let mut frame = Vec::new();

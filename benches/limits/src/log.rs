@@ -1,9 +1,9 @@
 //! The log of the reference programs: one preallocated file that is written as a ring, with the flags of the server's log.
 
-use falconer::log::LogWriteBuffer;
-use falconer::runtime::ring::{IoRing, WriteTarget};
-use falconer::wire::aligned::AlignedBuf;
-use falconer::wire::limits::BLOCK_BYTES;
+use falconer_core::log::LogWriteBuffer;
+use falconer_runtime::ring::{IoRing, WriteTarget};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};

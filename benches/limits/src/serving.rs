@@ -4,8 +4,8 @@
 use crate::answers::CannedResponder;
 use crate::log::GroupLog;
 use crate::outbox::Outbox;
-use falconer::runtime::Waker;
-use falconer::runtime::ring::{IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken};
+use falconer_runtime::Waker;
+use falconer_runtime::ring::{IoBackend, IoEvent, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS, ReceivedBuffer, SocketToken};
 use slab::Slab;
 use std::io;
 use std::net::{Shutdown, TcpListener, TcpStream};

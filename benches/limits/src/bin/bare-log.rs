@@ -2,11 +2,11 @@
 //! io_uring. This bounds the write rate of any durable server. Prints one line of JSON and deletes its file.
 
 use clap::Parser;
-use falconer::log::LogWriteBuffer;
-use falconer::runtime::Waker;
-use falconer::runtime::ring::{IoBackend, IoRing, WRITES_MAX, WriteTarget};
-use falconer::wire::aligned::AlignedBuf;
+use falconer_core::log::LogWriteBuffer;
 use falconer_limits::log::{FILE_BYTES, LogFile};
+use falconer_runtime::Waker;
+use falconer_runtime::ring::{IoBackend, IoRing, WRITES_MAX, WriteTarget};
+use falconer_wire::aligned::AlignedBuf;
 use hdrhistogram::Histogram;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;

@@ -2,9 +2,9 @@
 //! generator's own cost and the minimum cost of a server's socket I/O.
 
 use clap::Parser;
-use falconer::runtime::ring::IoBackend;
 use falconer_limits::answers::CannedResponder;
 use falconer_limits::serving::CannedLoop;
+use falconer_runtime::ring::IoBackend;
 use std::io;
 use std::net::TcpListener;
 
@@ -26,7 +26,7 @@ struct Options {
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
-    falconer::runtime::raise_open_files();
+    falconer_runtime::raise_open_files();
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("canned-server: answering on {}", listener.local_addr()?);
     let host = if options.epoll { IoBackend::Epoll } else { IoBackend::Uring };

@@ -2,10 +2,10 @@
 //! and no sessions, so it shows the minimum cost of a durable write. It runs on one thread and never reads its log.
 
 use clap::Parser;
-use falconer::runtime::ring::IoBackend;
 use falconer_limits::answers::CannedResponder;
 use falconer_limits::log::{GroupLog, LogFile};
 use falconer_limits::serving::CannedLoop;
+use falconer_runtime::ring::IoBackend;
 use std::io;
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ struct Options {
 
 fn main() -> io::Result<()> {
     let options = Options::parse();
-    falconer::runtime::raise_open_files();
+    falconer_runtime::raise_open_files();
     let log = GroupLog::new(LogFile::create(&options.dir)?);
     let listener = TcpListener::bind(("127.0.0.1", options.port))?;
     eprintln!("log-only: listening on {}", listener.local_addr()?);
