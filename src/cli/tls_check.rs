@@ -186,6 +186,7 @@ impl TlsCheck {
         report.note(&format!("server certificate: {}, issued by {}", summary.subject, summary.issuer))?;
         let host = host(&self.server);
         match (is_for(own, host), &summary.names[..]) {
+            (true, []) => report.record(true, &format!("the common name matches {host}; some clients also need a subjectAltName"))?,
             (true, _) => report.record(true, &format!("the certificate matches {host}"))?,
             (false, []) => report.record(false, "the certificate has no subjectAltName: issue one with the server's host name")?,
             (false, names) => {
@@ -257,7 +258,7 @@ fn explain_untrusted(bad: BadCertificate, trusted: &KeyStore) -> String {
         BadCertificate::Purpose => "the certificate's extendedKeyUsage lacks serverAuth: issue a server certificate".into(),
         BadCertificate::Revoked => "the certificate was revoked: the server needs a new one".into(),
         BadCertificate::Expired => "an issuer's certificate has expired".into(),
-        _ => "the certificate is corrupt, is X.509 version 1, or has an obsolete signature algorithm: issue it again".into(),
+        _ => "the certificate is corrupt, or has an obsolete signature algorithm: issue it again".into(),
     }
 }
 

@@ -5,7 +5,7 @@ use super::der::{DerReader, tag};
 use super::name;
 use std::net::IpAddr;
 use x509_parser::oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME;
-use x509_parser::prelude::{FromDer, GeneralName, KeyUsage, X509Certificate, X509Version};
+use x509_parser::prelude::{FromDer, GeneralName, KeyUsage, ParsedExtension, X509Certificate, X509Version};
 
 /// Unverified fields of an X.509 certificate.
 pub struct Certificate<'a> {
@@ -98,6 +98,11 @@ impl<'a> Certificate<'a> {
 
     pub(super) fn may_sign_handshakes(&self) -> bool {
         self.key_usage_allows(KeyUsage::digital_signature)
+    }
+
+    pub(super) fn netscape_type_allows_clients(&self) -> bool {
+        let mut extensions = self.parsed.extensions().iter().map(|extension| extension.parsed_extension());
+        !extensions.any(|extension| matches!(extension, ParsedExtension::NSCertType(uses) if !uses.ssl_client()))
     }
 
     fn key_usage_allows(&self, purpose: fn(&KeyUsage) -> bool) -> bool {

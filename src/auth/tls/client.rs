@@ -13,7 +13,7 @@ pub fn client_config(trusted: &KeyStore, own: Option<&KeyStore>) -> Result<Arc<C
     let policy = TlsPolicy { clients: ClientAuth::None, versions: Vec::new(), ciphers: Vec::new() };
     let (provider, versions) = provider(&policy)?;
     let own = own.map(|own| certified_key(own, TlsRole::Client)).transpose()?;
-    let servers = Arc::new(ServerVerifier::new(trusted)?);
+    let servers = Arc::new(ServerVerifier::new(trusted, true)?);
     let builder =
         ClientConfig::builder_with_provider(Arc::new(provider)).with_protocol_versions(&versions).map_err(|_| TlsConfigError::Versions)?;
     let builder = builder.dangerous().with_custom_certificate_verifier(servers);
@@ -21,6 +21,13 @@ pub fn client_config(trusted: &KeyStore, own: Option<&KeyStore>) -> Result<Arc<C
         Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
         None => builder.with_no_client_auth(),
     }))
+}
+
+/// Makes `config` accept a trusted certificate for any host, as `ssl.hostnameVerification=false` does in ZooKeeper's client.
+#[doc(hidden)]
+pub fn skip_host_verification(config: &mut Arc<ClientConfig>, trusted: &KeyStore) -> Result<(), TlsConfigError> {
+    Arc::make_mut(config).dangerous().set_certificate_verifier(Arc::new(ServerVerifier::new(trusted, false)?));
+    Ok(())
 }
 
 /// Explains a TLS error to a command line user, with a remedy where there is one.

@@ -30,10 +30,11 @@ pub(super) static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(|| {
         _ => (scheme, &*algorithms.to_vec().leak()),
     };
     let sha512 = (SignatureScheme::ECDSA_NISTP521_SHA512, &WITH_SHA512[..]);
+    let pss: Vec<_> = super::pss::algorithms().iter().map(|algorithm| algorithm as Algorithm).collect();
     CryptoProvider {
         kx_groups: [&FAST_GROUPS[..], &[ring::kx_group::SECP384R1, &P521Group]].concat(),
         signature_verification_algorithms: WebPkiSupportedAlgorithms {
-            all: [all, &WITH_SHA512, &[P521_SHA256, P521_SHA384]].concat().leak(),
+            all: [all, &WITH_SHA512, &[P521_SHA256, P521_SHA384], &pss].concat().leak(),
             mapping: mapping.iter().map(extend).chain([sha512]).collect::<Vec<_>>().leak(),
         },
         ..base

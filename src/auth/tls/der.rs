@@ -1,5 +1,6 @@
 //! A cursor over DER values that keeps their exact encoding, which Java's format of distinguished names needs. asn1-rs does the parsing.
 
+use der::{Encode, Length};
 use x509_parser::asn1_rs::{FromBer, Header};
 
 /// The ASN.1 tags that certificates and key stores use.
@@ -23,6 +24,11 @@ pub mod tag {
     pub const fn context(number: u8) -> u8 {
         0xa0 | number
     }
+}
+
+/// Encodes one value.
+pub(super) fn encode(tag: u8, content: &[u8]) -> Option<Vec<u8>> {
+    Some([&[tag], &Length::try_from(content.len()).ok()?.to_der().ok()?[..], content].concat())
 }
 
 /// A DER value.

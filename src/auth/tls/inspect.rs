@@ -5,13 +5,13 @@ use super::acceptor::{TlsConfigError, provider};
 use super::certificate::Certificate;
 use super::identity::{TlsRole, certified_key};
 use super::link::{BadCertificate, matches_host};
-use super::trust::{ServerVerifier, verify_handshake_signatures};
+use super::trust::{TrustStore, verify_handshake_signatures};
 use super::{ClientAuth, KeyStore, TlsPolicy};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, ClientConfig, Error, SignatureScheme};
+use rustls::{ClientConfig, Error, SignatureScheme};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,24 +35,16 @@ impl CertificateSummary {
     }
 }
 
-/// Returns true if a subject alternative name matches `host`.
+/// Returns true if a subject alternative name matches `host`, or the common name if there is none.
 pub fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    Certificate::read(certificate).is_some_and(|fields| fields.alternative_names.is_some()) && matches_host(certificate, host)
+    matches_host(certificate, host)
 }
 
 /// Verifies a server's chain, leaf first, against `trusted` as of `at_unix_s`. Ignores the host name.
 pub fn check_chain(chain: &[CertificateDer<'_>], trusted: &KeyStore, at_unix_s: u64) -> Result<(), BadCertificate> {
     let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
-    let verifier = ServerVerifier::new(trusted).map_err(|_| BadCertificate::Foreign)?;
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(at_unix_s));
-    // The verifier compares the host name last, so a name mismatch means that the chain is trusted.
-    let any_name = ServerName::try_from("falconer.invalid").expect("a valid host name");
-    match verifier.verify_server_cert(own, others, &any_name, &[], at) {
-        Ok(_) | Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
-            Ok(())
-        }
-        Err(error) => Err(error.into()),
-    }
+    let trust = TrustStore::new(trusted).map_err(|_| BadCertificate::Foreign)?;
+    Ok(trust.verify(own, others, TlsRole::Server, UnixTime::since_unix_epoch(Duration::from_secs(at_unix_s)))?)
 }
 
 /// A client that accepts any certificate. Records the server's chain and whether the server requested a client certificate.

@@ -7,8 +7,9 @@
 use super::acceptor::{TlsConfigError, provider};
 use super::certificate::Certificate;
 use super::crypto::FAST_GROUPS;
+use super::end_entity::EndEntity;
 use super::identity::{TlsRole, certified_key};
-use super::trust::{ClientVerifier, verify_handshake_signatures};
+use super::trust::{TrustStore, verify_handshake_signatures};
 use super::{ClientAuth, KeyStore, TlsPolicy, TlsSessionError};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_name};
@@ -38,7 +39,7 @@ pub enum BadCertificate {
     Name,
     #[error("its certificate is not a server certificate: issue one with the extended key usages serverAuth and clientAuth")]
     Purpose,
-    #[error("its certificate is unusable: it is corrupt, is X.509 version 1, or has an obsolete signature algorithm")]
+    #[error("its certificate is unusable: it is corrupt, or has an obsolete signature algorithm")]
     Unusable,
 }
 
@@ -61,7 +62,7 @@ const CIPHER: &str = "TLS_AES_256_GCM_SHA384";
 
 /// The rules for verifying peer certificates.
 struct PeerVerification {
-    trust: ClientVerifier,
+    trust: TrustStore,
     /// Require the certificate to match the peer's host.
     checks_names: bool,
 }
@@ -114,8 +115,7 @@ impl PeerTlsConfig {
             .with_cert_resolver(resolver);
         listens.send_tls13_tickets = 0;
         listens.session_storage = Arc::new(NoServerSessionStorage {});
-        let verification =
-            trusted.map(|store| ClientVerifier::new(store, true).map(|trust| Arc::new(PeerVerification { trust, checks_names })));
+        let verification = trusted.map(|store| TrustStore::new(store).map(|trust| Arc::new(PeerVerification { trust, checks_names })));
         Ok(PeerTlsConfig {
             dials: Arc::new(dials),
             listens: Arc::new(listens),
@@ -173,12 +173,7 @@ impl PeerTlsConfig {
     ) -> Result<Vec<u16>, BadCertificate> {
         let Some(verification) = &self.verification else { return Ok(servers.map(|(server, _)| server).collect()) };
         let (own, others) = chain.split_first().ok_or(BadCertificate::Unusable)?;
-        let verdict = verification.trust.verify_client_cert(own, others, UnixTime::since_unix_epoch(Duration::from_secs(now_unix_s)));
-        verdict.map_err(|error| match BadCertificate::from(error) {
-            // Self-signed certificates often have CA:TRUE, which webpki reports before the unknown issuer.
-            BadCertificate::Unusable if Certificate::read(own).is_some_and(|own| own.issuer == own.subject) => BadCertificate::Foreign,
-            bad => bad,
-        })?;
+        verification.trust.verify(own, others, TlsRole::Peer, UnixTime::since_unix_epoch(Duration::from_secs(now_unix_s)))?;
         // The verifier checks for clientAuth, which client certificates have too, and checks no usage of a pinned certificate.
         if !Certificate::read(own).ok_or(BadCertificate::Unusable)?.is_for_servers {
             return Err(BadCertificate::Purpose);
@@ -191,10 +186,19 @@ impl PeerTlsConfig {
 pub(super) fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Some(fields) = Certificate::read(certificate) else { return false };
     if fields.alternative_names.is_none() {
-        return fields.common_name().is_some_and(|name| name.eq_ignore_ascii_case(host));
+        return fields.common_name().is_some_and(|name| matches_common_name(&name, host));
     }
+    let certificate = &EndEntity::new(certificate).der;
     let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host)) else { return false };
     verify_server_name(&parsed, &name).is_ok()
+}
+
+/// A wildcard stands for the first label of a host name.
+fn matches_common_name(name: &str, host: &str) -> bool {
+    match name.strip_prefix("*.").zip(host.split_once('.')) {
+        Some((domain, (_, rest))) => host.parse::<std::net::IpAddr>().is_err() && domain.eq_ignore_ascii_case(rest),
+        None => name.eq_ignore_ascii_case(host),
+    }
 }
 
 /// One end of a TLS session between two servers. Both ends have the same interface.

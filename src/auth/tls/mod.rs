@@ -9,11 +9,13 @@ mod certificate;
 mod client;
 mod crypto;
 pub mod der;
+mod end_entity;
 mod identity;
 mod inspect;
 mod link;
 pub mod name;
 mod password;
+mod pss;
 mod revocation;
 mod session;
 mod store;
@@ -21,6 +23,8 @@ mod trust;
 
 pub use acceptor::{ClientAuth, TlsAcceptor, TlsConfigError, TlsPolicy};
 pub use certificate::Certificate;
+#[doc(hidden)]
+pub use client::skip_host_verification;
 pub use client::{client_config, meaning};
 pub use inspect::{CertificateSummary, HandshakeProbe, check_chain, is_for};
 pub use link::{BadCertificate, PeerTlsConfig, PeerTlsSession, is_not_tls};

@@ -166,7 +166,7 @@ fn client_certificates_are_verified() {
         ("alice", Some(file!("alice.pem")), Ok(Some(name))),
         ("expired", Some(file!("expired.pem")), Err("expired")),
         ("foreign", Some(file!("foreign.pem")), Err("unknownissuer")),
-        ("self-signed", Some(file!("self.pem")), Err("causedasendentity")),
+        ("self-signed", Some(file!("self.pem")), Err("unknownissuer")),
         ("revoked", Some(file!("revoked.pem")), Err("revoked")),
         ("as a server", Some(file!("server.pem")), Ok(Some("CN=server,O=Falconer"))),
     ];

@@ -11,16 +11,17 @@
 use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
 use super::crypto::PROVIDER;
+use super::end_entity::EndEntity;
+use super::identity::TlsRole;
 use super::link::matches_host;
 use super::revocation::parse_list;
 use super::store::KeyStore;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
-use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
+use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
 use std::sync::Arc;
+use webpki::{CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, RevocationOptionsBuilder, UnknownStatusPolicy};
 
 /// Implements the methods that all of rustls's verifiers share, which check that the other side holds the key of its certificate.
 macro_rules! verify_handshake_signatures {
@@ -39,7 +40,8 @@ macro_rules! verify_handshake_signatures {
             certificate: &CertificateDer<'_>,
             signed: &rustls::DigitallySignedStruct,
         ) -> Result<rustls::client::danger::HandshakeSignatureValid, Error> {
-            rustls::crypto::$method(message, certificate, signed, &super::crypto::PROVIDER.signature_verification_algorithms)
+            let certificate = super::end_entity::EndEntity::new(certificate).der;
+            rustls::crypto::$method(message, &certificate, signed, &super::crypto::PROVIDER.signature_verification_algorithms)
         }
     };
 }
@@ -55,7 +57,8 @@ pub fn is_ca(der: &CertificateDer<'_>) -> bool {
 #[derive(Debug)]
 pub(super) struct TrustStore {
     /// The entries that are CAs and not revoked. May be empty.
-    anchors: Arc<RootCertStore>,
+    anchors: RootCertStore,
+    revocations: Vec<CertRevocationList<'static>>,
     /// All entries.
     pinned: Vec<CertificateDer<'static>>,
     /// The entries that a revocation list names.
@@ -65,7 +68,7 @@ pub(super) struct TrustStore {
 }
 
 impl TrustStore {
-    fn new(store: &KeyStore) -> Result<TrustStore, TlsConfigError> {
+    pub(super) fn new(store: &KeyStore) -> Result<TrustStore, TlsConfigError> {
         let revoked = revoked_entries(store)?;
         let (mut all, mut anchors) = (RootCertStore::empty(), RootCertStore::empty());
         all.add_parsable_certificates(store.trusted.iter().cloned());
@@ -73,7 +76,48 @@ impl TrustStore {
         if all.is_empty() {
             return Err(TlsConfigError::NoTrust);
         }
-        Ok(TrustStore { anchors: Arc::new(anchors), pinned: store.trusted.clone(), revoked, subjects: all.subjects() })
+        let revocations = if anchors.is_empty() { Vec::new() } else { revocation_lists(store)? };
+        Ok(TrustStore { anchors, revocations, pinned: store.trusted.clone(), revoked, subjects: all.subjects() })
+    }
+
+    /// Verifies the certificate of the other side, which has `role`. Does not check its host name.
+    pub(super) fn verify(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        role: TlsRole,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if let Some(verdict) = self.verify_pinned(own, now) {
+            return verdict;
+        }
+        // webpki ignores the key usage of every certificate in a path, and Netscape's certificate type.
+        let is_unfit = |own: Certificate<'_>| match role {
+            TlsRole::Client => !own.may_sign_handshakes() || !own.netscape_type_allows_clients(),
+            TlsRole::Peer => !own.may_sign_handshakes(),
+            TlsRole::Server => false,
+        };
+        if Certificate::read(own).is_some_and(is_unfit) {
+            return Err(CertificateError::InvalidPurpose.into());
+        }
+        let issuers: Vec<_> = others.iter().filter(|der| is_ca(der)).cloned().collect();
+        let usage = if role == TlsRole::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        self.verify_path(&EndEntity::new(own), &issuers, usage, now).map_err(|error| certificate_error(error).into())
+    }
+
+    fn verify_path(
+        &self,
+        own: &EndEntity<'_>,
+        issuers: &[CertificateDer<'_>],
+        usage: KeyUsage,
+        now: UnixTime,
+    ) -> Result<(), webpki::Error> {
+        let adapted: Vec<_> = PROVIDER.signature_verification_algorithms.all.iter().map(|algorithm| own.adapt(*algorithm)).collect();
+        let algorithms: Vec<_> = adapted.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
+        let lists: Vec<_> = self.revocations.iter().collect();
+        // An issuer without a revocation list has revoked nothing.
+        let lists = RevocationOptionsBuilder::new(&lists).ok().map(|lists| lists.with_status_policy(UnknownStatusPolicy::Allow).build());
+        EndEntityCert::try_from(&own.der)?.verify_for_usage(&algorithms, &self.anchors.roots, issuers, now, usage, lists, None).map(drop)
     }
 
     /// Verifies `certificate` as a pinned entry. Returns `None` if it is not an entry, so that its chain decides.
@@ -111,38 +155,43 @@ fn revoked_entries(store: &KeyStore) -> Result<Vec<CertificateDer<'static>>, Tls
     Ok(revoked)
 }
 
-fn revocation_lists(store: &KeyStore) -> impl Iterator<Item = CertificateRevocationListDer<'static>> {
-    store.revocations.iter().cloned().map(CertificateRevocationListDer::from)
+fn revocation_lists(store: &KeyStore) -> Result<Vec<CertRevocationList<'static>>, TlsConfigError> {
+    let lists: Result<_, _> = store.revocations.iter().map(|der| OwnedCertRevocationList::from_der(der).map(Into::into)).collect();
+    lists.map_err(|why| {
+        let supported = "only complete version 2 lists are supported, which `openssl ca` writes if crlnumber is configured";
+        TlsConfigError::Revocations(format!("{why:?}; {supported}"))
+    })
 }
 
-/// Maps the result of building a webpki verifier. A store without a CA has no such verifier.
-fn chain_verifier<V>(built: Result<V, VerifierBuilderError>) -> Result<Option<V>, TlsConfigError> {
-    match built {
-        Ok(verifier) => Ok(Some(verifier)),
-        Err(VerifierBuilderError::NoRootAnchors) => Ok(None),
-        Err(VerifierBuilderError::InvalidCrl(why)) => Err(TlsConfigError::Revocations(format!(
-            "{why:?}; only complete version 2 lists are supported, which `openssl ca` writes if crlnumber is configured"
-        ))),
-        Err(_) => Err(TlsConfigError::NoTrust),
+/// The result selects the alert that the other side receives.
+fn certificate_error(error: webpki::Error) -> CertificateError {
+    use webpki::Error as Path;
+    match error {
+        Path::BadDer | Path::BadDerTime | Path::TrailingData(_) => CertificateError::BadEncoding,
+        Path::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
+        Path::CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before },
+        Path::CertRevoked => CertificateError::Revoked,
+        Path::InvalidCertValidity => CertificateError::Expired,
+        Path::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        Path::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        Path::UnknownIssuer => CertificateError::UnknownIssuer,
+        #[expect(deprecated, reason = "its replacement prints every supported algorithm")]
+        Path::UnsupportedSignatureAlgorithmContext(_) => CertificateError::UnsupportedSignatureAlgorithm,
+        other => CertificateError::Other(OtherError(Arc::new(other))),
     }
 }
 
-/// Verifies the certificates of clients and of peers.
+/// Verifies the certificates of clients.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     store: TrustStore,
-    chains: Option<Arc<dyn ClientCertVerifier>>,
     /// Reject clients that present no certificate.
     mandatory: bool,
 }
 
 impl ClientVerifier {
     pub(super) fn new(trusted: &KeyStore, mandatory: bool) -> Result<ClientVerifier, TlsConfigError> {
-        let store = TrustStore::new(trusted)?;
-        let builder = WebPkiClientVerifier::builder_with_provider(store.anchors.clone(), Arc::new(PROVIDER.clone()));
-        // An issuer without a revocation list has revoked nothing.
-        let chains = chain_verifier(builder.with_crls(revocation_lists(trusted)).allow_unknown_revocation_status().build())?;
-        Ok(ClientVerifier { store, chains, mandatory })
+        Ok(ClientVerifier { store: TrustStore::new(trusted)?, mandatory })
     }
 }
 
@@ -153,14 +202,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.store.verify_pinned(end_entity, now) {
-            Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
-            // webpki ignores the key usage.
-            None if Certificate::read(end_entity).is_some_and(|fields| !fields.may_sign_handshakes()) => {
-                Err(CertificateError::InvalidPurpose.into())
-            }
-            None => self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?.verify_client_cert(end_entity, intermediates, now),
-        }
+        self.store.verify(end_entity, intermediates, TlsRole::Client, now).map(|()| ClientCertVerified::assertion())
     }
 
     verify_handshake_signatures!();
@@ -174,19 +216,17 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Verifies a server's certificate on behalf of a client. Pinned or not, the certificate must name the server.
+/// Verifies a server's certificate on behalf of a client.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     store: TrustStore,
-    chains: Option<Arc<WebPkiServerVerifier>>,
+    /// Require the certificate to name the server, even if it is pinned.
+    checks_name: bool,
 }
 
 impl ServerVerifier {
-    pub(super) fn new(trusted: &KeyStore) -> Result<ServerVerifier, TlsConfigError> {
-        let store = TrustStore::new(trusted)?;
-        let builder = WebPkiServerVerifier::builder_with_provider(store.anchors.clone(), Arc::new(PROVIDER.clone()));
-        let chains = chain_verifier(builder.with_crls(revocation_lists(trusted)).allow_unknown_revocation_status().build())?;
-        Ok(ServerVerifier { store, chains })
+    pub(super) fn new(trusted: &KeyStore, checks_name: bool) -> Result<ServerVerifier, TlsConfigError> {
+        Ok(ServerVerifier { store: TrustStore::new(trusted)?, checks_name })
     }
 }
 
@@ -196,21 +236,12 @@ impl ServerCertVerifier for ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // As in ZooKeeper, a certificate without alternative names is matched by its common name. webpki checks the name last.
-        let verdict = match self.store.verify_pinned(end_entity, now) {
-            Some(verdict) => verdict.and_then(|()| verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)),
-            None => {
-                let chains = self.chains.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-                chains.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now).map(drop)
-            }
-        };
-        match verdict {
-            Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }))
-                if matches_host(end_entity, &server_name.to_str()) => {}
-            verdict => verdict?,
+        self.store.verify(end_entity, intermediates, TlsRole::Server, now)?;
+        if self.checks_name && !matches_host(end_entity, &server_name.to_str()) {
+            return Err(CertificateError::NotValidForName.into());
         }
         Ok(ServerCertVerified::assertion())
     }
