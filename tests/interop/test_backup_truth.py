@@ -144,3 +144,39 @@ def test_a_smaller_keep_frees_space_before_the_first_write(make_server, tmp_path
     falconer("backup", "--follow", backup, "--server", server.hosts, "--keep", "1h", code=1)
     assert sorted(backup.glob("*.base")) == bases[-2 if is_corrupt else -1 :]
     falconer("restore", backup, "--path", "/app", "--yes", "--server", server.hosts)
+
+
+@pytest.mark.parametrize("chroot, path", [("", "/app/queue"), ("/app/queue", "/")])
+def test_a_restore_needs_no_permission_on_existing_ancestors(queue, chroot, path):
+    server, session, backup = queue
+    session.set_data("/app/queue", b"changed")
+    session.ok(wire.SET_ACL, wire.set_acl_record("/app", [(31, "digest", "other:hash")]))
+    falconer("restore", backup, "--path", path, "--server", server.hosts + chroot, "--yes")
+    assert session.get_data("/app/queue")[0] == b"queue"
+
+
+def test_the_start_of_a_backup_has_no_later_write(make_server, tmp_path):
+    server = start(with_admin_port(make_server))
+    session = wire.open_session(server.port)
+    session.create("/busy")
+    times = {}
+    with Follower(tmp_path / "backup", "--server", server.hosts) as follower:
+        while "following from" not in follower.log():
+            stat = session.set_data("/busy", b"")
+            times[stat.mzxid] = stat.mtime
+        follower.stop()
+    [base] = (tmp_path / "backup").glob("*.base")
+    claimed_ms = json.loads((tmp_path / "backup/coverage.json").read_text())["ranges"][0]["first"]["time_ms"]
+    assert max(ms for zxid, ms in times.items() if zxid <= int(base.stem, 16)) <= claimed_ms
+
+
+def test_a_quorum_confirms_a_backup_where_clients_must_authenticate(tmp_path, request):
+    ensemble = servers.Ensemble(2, {**servers.QUICK, "enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"})
+    request.addfinalizer(ensemble.remove)
+    server, port = ensemble.servers[0], servers.free_port()
+    server.settings["admin.serverPort"] = port
+    ensemble.start()
+    wire.eventually(lambda: responds(f"http://127.0.0.1:{port}/readyz"))
+    with Follower(tmp_path / "backup", "--http", f"http://127.0.0.1:{port}", "--token-file", server.data_dir / "token") as follower:
+        follower.wait_until_current()
+        assert "cannot confirm" not in follower.log()

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 const FILE: &str = "coverage.json";
@@ -25,10 +24,11 @@ pub struct Observation {
     pub time_ms: i64,
 }
 
+/// A new range ends before it starts, and so covers no time until it is extended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct CoveredRange {
-    first: Observation,
-    last: Observation,
+pub struct CoveredRange {
+    pub first: Observation,
+    pub last: Observation,
 }
 
 /// One range for each run of transactions without a gap, oldest first.
@@ -61,11 +61,6 @@ impl Coverage {
         }
     }
 
-    /// Returns the time since the file was written.
-    pub fn age(dir: &Path) -> Option<Duration> {
-        Some(fs::metadata(dir.join(FILE)).ok()?.modified().ok()?.elapsed().unwrap_or_default())
-    }
-
     pub fn write(&self, dir: &Path) -> Result<(), CliError> {
         let file = CoverageFile { ranges: self.ranges.clone(), checksum: Some(checksum(&self.ranges)) };
         let (next, json) = (dir.join(NEXT_FILE), serde_json::to_vec(&file).expect("plain values always serialize"));
@@ -73,14 +68,14 @@ impl Coverage {
         written.and_then(|()| fs::rename(&next, dir.join(FILE))).map_err(file_error(&next))
     }
 
-    pub fn start_range(&mut self, first: Observation) {
-        self.ranges.push(CoveredRange { first, last: first });
+    pub fn start_range(&mut self, range: CoveredRange) {
+        self.ranges.push(range);
     }
 
     pub fn extend_to(&mut self, last: Observation) {
         match self.ranges.last_mut() {
             Some(range) => range.last = last,
-            None => self.start_range(last),
+            None => self.start_range(CoveredRange { first: last, last }),
         }
     }
 

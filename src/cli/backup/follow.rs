@@ -1,7 +1,7 @@
 //! `falconer backup --follow`: keeps a directory of snapshots and transactions up to date. See `archive` for its layout.
 
 use super::archive::{BackupArchive, base_name, changes_name};
-use super::coverage::{Coverage, Observation};
+use super::coverage::{Coverage, CoveredRange, Observation};
 use super::file_error;
 use super::http_client::{AdminServer, HttpClient};
 use super::metrics::BackupMetrics;
@@ -9,7 +9,7 @@ use super::moment::now_ms;
 use super::replay::ChangesFile;
 use super::retention::Retention;
 use super::source::BackupSource;
-use super::take::{UNFINISHED, download, sync_parent};
+use super::take::{UNFINISHED, download, publish, sync_parent};
 use crate::batch_reader::read_batch;
 use crate::error::CliError;
 use crate::output::CommandOutput;
@@ -99,7 +99,12 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
 /// Returns whether a running backup has recently extended `dir`.
 pub fn is_growing(dir: &Path) -> bool {
     let is_locked = File::open(dir.join(LOCK)).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
-    is_locked && Coverage::age(dir).is_some_and(|age| age < GROWING_AGE_MAX)
+    // The coverage is not written during a long download.
+    let is_active = |file: fs::DirEntry| {
+        let age = file.metadata().and_then(|file| file.modified()).map(|time| time.elapsed().unwrap_or_default());
+        age.is_ok_and(|age| age < GROWING_AGE_MAX) || file.path().extension().is_some_and(|extension| extension == UNFINISHED)
+    };
+    is_locked && fs::read_dir(dir).is_ok_and(|files| files.flatten().any(is_active))
 }
 
 fn lock(dir: &Path) -> Result<File, CliError> {
@@ -178,19 +183,19 @@ impl ContinuousBackup<'_> {
     }
 
     fn continue_after_gap(&mut self) -> Result<(), CliError> {
-        let (position, first) = self.save_base()?;
+        let (position, range) = self.save_base()?;
         stderr_line!(
             "the servers have purged their log after zxid {}: continuing from a new snapshot at zxid {}; points in the gap cannot be restored",
             self.changes.end.zxid,
             position.zxid
         );
         self.metrics.count_gap();
-        self.coverage.start_range(first);
+        self.coverage.start_range(range);
         self.changes = ChangesWriter::create(self.dir, position)?;
         self.coverage.write(self.dir)
     }
 
-    fn save_base(&mut self) -> Result<(LogPosition, Observation), CliError> {
+    fn save_base(&mut self) -> Result<(LogPosition, CoveredRange), CliError> {
         let cluster = Some(self.source.cluster());
         self.source.download(self.changes.end, |server, status| save_base(self.dir, server, status, cluster, &mut self.out))
     }
@@ -213,17 +218,20 @@ fn save_base(
     status: &ServerStatus,
     cluster: Option<u128>,
     out: &mut CommandOutput,
-) -> Result<(LogPosition, Observation), CliError> {
+) -> Result<(LogPosition, CoveredRange), CliError> {
+    let begin = Instant::now();
     confirm_current(server)?;
     let (file, base, verified) = download(server, &dir.join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!("{} sent a snapshot of another ensemble", server.url())));
     }
     let path = dir.join(base_name(verified.zxid));
-    file.finish(|file| fs::rename(file, &path)).map_err(file_error(&path))?;
-    sync_parent(&path)?;
+    publish(file, &path, true)?;
     out.result(&verified.record(&path), format_args!("{}: {} nodes as of zxid {}", path.display(), verified.nodes, verified.zxid))?;
-    Ok((base.position, Observation { zxid: verified.zxid, time_ms: status.now_ms }))
+    // The server took the snapshot at an unknown time in between. It has every earlier write, and no later one.
+    let before = Observation { zxid: verified.zxid, time_ms: status.now_ms };
+    let after = Observation { time_ms: status.now_ms + begin.elapsed().as_millis() as i64, ..before };
+    Ok((base.position, CoveredRange { first: after, last: before }))
 }
 
 /// The `.changes` file that batches are appended to.

@@ -128,7 +128,16 @@ fn entry_of(past: &TreeView, node: NodeRef<'_>, path: String) -> SubtreeEntry {
 fn must_change_above_chroot(to: &mut ClientConnection, past: &TreeView) -> Result<bool, CliError> {
     let chroot = to.chroot().to_owned();
     let Some((path, node)) = parent(&chroot).and_then(|path| Some((path, past.find(path)?))) else { return Ok(false) };
-    Ok(stats(to, &[path.into()], false)?[0].is_none_or(|stat| would_reissue(&chroot, counter(&stat), node.creates())))
+    Ok(live_counter(to, path, node.creates())?.is_none_or(|live| would_reissue(&chroot, live, node.creates())))
+}
+
+/// Returns the counter of an ancestor, or `None` if it is missing. A user needs no permission on the ancestors of a subtree, so one that
+/// cannot be read is taken to have `past_counter`.
+fn live_counter(to: &mut ClientConnection, full_path: &str, past_counter: u32) -> Result<Option<u32>, CliError> {
+    match stats(to, &[full_path.into()], false) {
+        Err(error) if error.is(Code::NO_AUTH) => Ok(Some(past_counter)),
+        stats => Ok(stats?[0].as_ref().map(counter)),
+    }
 }
 
 /// Returns whether `path` got its name from its parent's counter, and the live counter has yet to reach that name.
@@ -150,8 +159,9 @@ impl AncestorChanges {
         while let Some(path) = parent(below) {
             let full_path = to.full_path(path);
             let entry = entry_of(past, past.find(&full_path).expect("the backup has the subtree's root"), path.into());
-            match stats(to, &[full_path], false)?[0].as_ref().map(counter) {
-                Some(live) if would_reissue(below, live, entry.next_sequence.unwrap_or(0)) => {
+            let past_counter = entry.next_sequence.unwrap_or(0);
+            match live_counter(to, &full_path, past_counter)? {
+                Some(live) if would_reissue(below, live, past_counter) => {
                     changes.counter_gaps.extend(CounterAdvance::toward(&entry, live));
                 }
                 Some(_) => {}

@@ -59,16 +59,10 @@ impl Backup {
 }
 
 fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput) -> Result<(), CliError> {
-    let check_vacant = || match !overwrite && file.exists() {
-        true => Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display()))),
-        false => Ok(()),
-    };
-    check_vacant()?;
+    check_vacant(file, overwrite)?;
     let start = Instant::now();
     let (downloaded, _, verified) = http.on_any_server(|server| download(server, file, true))?;
-    check_vacant()?;
-    downloaded.finish(|downloaded| fs::rename(downloaded, file)).map_err(file_error(file))?;
-    sync_parent(file)?;
+    publish(downloaded, file, overwrite)?;
     let (mib, seconds) = (verified.bytes as f64 / f64::from(1 << 20), start.elapsed().as_secs_f64());
     let (nodes, sessions, zxid) = (verified.nodes, verified.sessions, verified.zxid);
     out.result(
@@ -78,6 +72,28 @@ fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput
             file.display()
         ),
     )
+}
+
+pub fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
+    match () {
+        () if file.is_dir() => Err(CliError::Failed(format!("{} already exists as a directory; name a file", file.display()))),
+        () if !overwrite && file.exists() => Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display()))),
+        () => Ok(()),
+    }
+}
+
+/// Creates a file under a unique name that starts with `target`.
+pub fn create_beside(target: &Path) -> Result<(Unfinished, File), CliError> {
+    let mut path = target.as_os_str().to_owned();
+    path.push(format!(".{:08x}.{UNFINISHED}", getrandom::u32().map_err(|error| CliError::Failed(error.to_string()))?));
+    Unfinished::create(path.into(), |path| private_files::options().create_new(true).open(path)).map_err(file_error(target))
+}
+
+/// Gives a verified snapshot its final name.
+pub fn publish(snapshot: Unfinished, file: &Path, overwrite: bool) -> Result<(), CliError> {
+    check_vacant(file, overwrite)?;
+    snapshot.finish(|snapshot| fs::rename(snapshot, file)).map_err(file_error(file))?;
+    sync_parent(file)
 }
 
 pub fn sync_parent(path: &Path) -> Result<(), CliError> {
@@ -92,10 +108,7 @@ pub fn download(
     show_progress: bool,
 ) -> Result<(Unfinished, BaseSnapshot, VerifiedBase), CliError> {
     let body = server.get("/backup")?;
-    let mut path = target.as_os_str().to_owned();
-    path.push(format!(".{:08x}.{UNFINISHED}", getrandom::u32().map_err(|error| CliError::Failed(error.to_string()))?));
-    let (unfinished, mut file) =
-        Unfinished::create(path.into(), |path| private_files::options().create_new(true).open(path)).map_err(file_error(target))?;
+    let (unfinished, mut file) = create_beside(target)?;
     let mut progress = ByteProgress::new("saved", show_progress);
     body.save(&mut file, target, |bytes| progress.add(bytes))?;
     file.sync_all().map_err(file_error(target))?;

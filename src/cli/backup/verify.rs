@@ -149,6 +149,7 @@ fn replay_all(archive: &BackupArchive, faults: &mut Vec<String>) -> Result<Vec<R
             None => archive.check_end(&replay, None).map(|()| None),
         });
         let times = first_txn_ms.into_iter().chain(archive.start_ms(base)).min().zip(archive.end_ms(&replay));
+        let times = times.filter(|(first_ms, last_ms)| first_ms <= last_ms);
         let (times, gap) = (times.map(|(first_ms, last_ms)| (utc(first_ms), utc(last_ms))), note_fault(gap, faults)?.flatten());
         ranges.push(RestorableRange { from: base.position.zxid, to: replay.state.applied(), times, gap });
     }
