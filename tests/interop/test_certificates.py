@@ -176,3 +176,14 @@ def test_peers_and_commands_accept_the_same(pki, name, request):
     address, files = f"127.0.0.1:{settings['secureClientPort']}", ("--tls-ca", trust, "--tls-cert", own)
     assert b"CN=127.0.0.1" in falconer("whoami", "--server", address, *files).stdout
     assert b"common name matches" in falconer("tls", "check", address, *files).stdout
+
+
+def test_client_properties_can_skip_the_host_but_not_the_issuer(pki, both):
+    def run(trust, verifies):
+        stores = f"ssl.keyStore.location={pki.home}/localhost.pem\nssl.trustStore.location={pki.home / trust}"
+        (pki.home / "client.properties").write_text(f"client.secure=true\n{stores}\nzookeeper.ssl.hostnameVerification={verifies}\n")
+        address = f"127.0.0.1:{both[1].settings['secureClientPort']}"
+        return falconer("ls", "/", "--server", address, "--client-config", pki.home / "client.properties", code=None)
+
+    assert run("ca.crt", "false").returncode == 0
+    assert b"another host" in run("ca.crt", "true").stderr and b"not issued by" in run("ec.crt", "false").stderr

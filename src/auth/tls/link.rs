@@ -194,7 +194,7 @@ pub(super) fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool
 }
 
 /// A wildcard stands for the first label of a host name.
-fn matches_common_name(name: &str, host: &str) -> bool {
+pub(super) fn matches_common_name(name: &str, host: &str) -> bool {
     match name.strip_prefix("*.").zip(host.split_once('.')) {
         Some((domain, (_, rest))) => host.parse::<std::net::IpAddr>().is_err() && domain.eq_ignore_ascii_case(rest),
         None => name.eq_ignore_ascii_case(host),

@@ -194,6 +194,13 @@ fn client_certificates_are_verified() {
 }
 
 #[test]
+fn a_wildcard_in_a_common_name_matches_one_label() {
+    let matches = super::link::matches_common_name;
+    assert!(matches("*.example.com", "zk1.EXAMPLE.com"));
+    assert!(!matches("*.example.com", "example.com") && !matches("*.example.com", "a.b.example.com") && !matches("*.0.0.1", "127.0.0.1"));
+}
+
+#[test]
 fn a_pinned_certificate_authenticates_its_holder() {
     let policy = TlsPolicy { clients: ClientAuth::Need, ..ANY };
     let trusting = |bytes| TlsAcceptor::new(&policy, &store(file!("server.pem")), &store(bytes)).unwrap();

@@ -7,7 +7,7 @@ use crate::config::password::is_open;
 use crate::config::properties::java_properties;
 use crate::config::{jaas, text_file};
 use crate::{Password, SaslLogin, TlsError, TlsSettings};
-use falconer_auth::tls::KeyStore;
+use falconer_auth::tls::{KeyStore, skip_host_verification};
 use rustls::ClientConfig;
 use serde::{Deserialize, Deserializer};
 use std::fmt;
@@ -29,6 +29,9 @@ pub struct ClientSettings {
     pub sasl: Option<SaslLogin>,
     /// Trust store and client certificate. TLS is used only if there is a trust store.
     pub tls: TlsSettings,
+    /// False if a trusted certificate need not name the server.
+    #[doc(hidden)]
+    pub verifies_host: bool,
 }
 
 impl fmt::Debug for ClientSettings {
@@ -54,6 +57,7 @@ impl Default for ClientSettings {
             auth: Vec::new(),
             sasl: None,
             tls: TlsSettings::default(),
+            verifies_host: true,
         }
     }
 }
@@ -164,6 +168,7 @@ impl ClientSettings {
         let path = |key: &str| get(key).map(PathBuf::from);
         let mut access = ClientSettings::default();
         if equals("client.secure", "true") {
+            access.verifies_host = !equals("ssl.hostnameVerification", "false");
             access.tls = TlsSettings {
                 trust: path("ssl.trustStore.location"),
                 trust_password: Password(get("ssl.trustStore.password").unwrap_or_default()),
@@ -190,7 +195,15 @@ impl ClientSettings {
         match (&self.tls.trust, &self.tls.certificate) {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(usage("--tls-cert needs --tls-ca to verify the server")),
-            (Some(_), _) => self.tls.read().and_then(|files| self.tls.client(&files)).map(Some).map_err(usage),
+            (Some(_), _) => {
+                let files = self.tls.read().map_err(usage)?;
+                let mut config = self.tls.client(&files).map_err(usage)?;
+                if !self.verifies_host {
+                    let (_, trusted) = self.tls.stores(&files).map_err(usage)?;
+                    skip_host_verification(&mut config, &trusted).map_err(usage)?;
+                }
+                Ok(Some(config))
+            }
         }
     }
 
