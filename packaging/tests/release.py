@@ -44,7 +44,7 @@ class Release:
         spec = self.objects["StatefulSet", "falconer"]["spec"]
         ordinals = range(spec["ordinals"]["start"], spec["ordinals"]["start"] + spec["replicas"])
         for ordinal in self.pods.keys() - ordinals:
-            self.pods.pop(ordinal).stop()
+            self.delete(ordinal)
         kept = sorted(self.pods, reverse=True)
         for ordinal in ordinals:
             if ordinal not in kept:
@@ -57,8 +57,16 @@ class Release:
         if old:
             self.run_hook("post-upgrade")
 
+    def delete(self, ordinal: int) -> None:
+        [container] = self.objects["StatefulSet", "falconer"]["spec"]["template"]["spec"]["containers"]
+        self.pods[ordinal].execute(*container["lifecycle"]["preStop"]["exec"]["command"])
+        self.pods.pop(ordinal).stop()
+
     def restart(self, ordinal: int) -> None:
-        self.pods[ordinal].stop()
+        self.delete(ordinal)
+        self.create(ordinal)
+
+    def create(self, ordinal: int) -> None:
         self.pods[ordinal] = self.start_pod(self.objects["StatefulSet", "falconer"]["spec"]["template"]["spec"], ordinal)
         self.wait_for_probes(ordinal)
 
@@ -100,6 +108,8 @@ class Release:
             f"--entrypoint={container['command'][0]}",
             *(f"--env={name}={value}" for name, value in variables.items()),
             *(f"--add-host=falconer-{other}.{DOMAIN}:{address(other)}" for other in HOSTS[:-1]),
+            *(f"--add-host={DOMAIN}:{address(other)}" for other in list(self.pods)),
+            f"--add-host=kubernetes.default.svc.cluster.local:{address(254)}",
         ]
         volumes = {volume["name"]: volume for volume in pod["volumes"]}
         for mount in container["volumeMounts"]:
@@ -116,7 +126,9 @@ class Release:
         path.chmod(0o2775)
         files, mode = {}, 0o644
         if "secret" in volume:
-            files, mode = self.secrets[volume["secret"]["secretName"]], volume["secret"]["defaultMode"]
+            secret = volume["secret"]
+            assert secret["secretName"] in self.secrets or secret.get("optional"), "the pod would not start"
+            files, mode = self.secrets.get(secret["secretName"], {}), secret["defaultMode"]
         elif "configMap" in volume:
             files = {name: text.encode() for name, text in self.objects["ConfigMap", volume["configMap"]["name"]]["data"].items()}
         for name, content in files.items():

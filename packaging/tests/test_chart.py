@@ -2,12 +2,14 @@
 
 import http.server
 import json
+import shutil
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import kubernetes_validate
 import pytest
-from containers import HOSTS, address, http_get, issue_certificate, run
+from containers import HOSTS, ROOT, address, http_get, issue_certificate, run
 from kazoo.client import KazooClient
 from kazoo.exceptions import ConnectionLoss
 from release import CHART, DOMAIN, Release, render
@@ -16,7 +18,14 @@ EVERYTHING = {
     "replicas": 5,
     "enabled": True,
     "commonLabels": {"team": "a"},
-    "serviceAccountName": "mine",
+    "commonAnnotations": {"owner": "a"},
+    "serviceAccount": {"create": True, "annotations": {"a": "b"}},
+    "networkPolicy": {"enabled": True, "clients": [{"podSelector": {"matchLabels": {"a": "b"}}}]},
+    "livenessProbe": {"enabled": True, "periodSeconds": 30},
+    "updateStrategy": {"type": "OnDelete"},
+    "schedulerName": "mine",
+    "hostAliases": [{"ip": "10.88.0.1", "hostnames": ["a"]}],
+    "extraDeploy": [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "{{ .Release.Name }}-extra"}}],
     "imagePullSecrets": [{"name": "other"}],
     "affinity": {"podAffinity": {}},
     "podSecurityContext": {"runAsUser": 2000},
@@ -31,7 +40,7 @@ EVERYTHING = {
     "tls": {"secretName": "certificate", "clientAuth": "none"},
     "persistence": {"storageClassName": "local"},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
-    "service": {"annotations": {"a": "b"}},
+    "service": {"type": "LoadBalancer", "nodePort": 32181, "loadBalancerSourceRanges": ["10.88.0.0/24"], "annotations": {"a": "b"}},
     "seccompProfile": {"type": "Localhost", "localhostProfile": "falconer.json"},
     "antiAffinity": "preferred",
     "nodeSelector": {"disk": "ssd"},
@@ -77,6 +86,59 @@ def test_selectors_match_only_their_targets():
 def test_invalid_values(values, message):
     with pytest.raises(AssertionError, match=f"(?s)Error: .*{message}"):
         render(values)
+
+
+def test_values_as_other_charts_name_them():
+    values = {"replicaCount": 1, "global": {"imageRegistry": "example.com"}, "image": {"digest": "sha256:1"}}
+    off = {name: {"enabled": False} for name in ("persistence", "podSecurityContext", "livenessProbe")}
+    objects = render(values | off)
+    spec = objects["StatefulSet", "falconer"]["spec"]
+    pod = spec["template"]["spec"]
+    assert spec["replicas"] == objects["ConfigMap", "falconer"]["data"]["falconer.toml"].count("ensemble.servers") == 1
+    assert pod["containers"][0]["image"] == "example.com/falconer:zookeeper@sha256:1"
+    assert {"name": "data", "emptyDir": {}} in pod["volumes"] and "volumeClaimTemplates" not in spec
+    assert pod["securityContext"] is None and pod["containers"][0]["livenessProbe"] is None
+    assert all(found["metadata"]["annotations"]["a"] == "b" for found in render({"commonAnnotations": {"a": "b"}}).values())
+
+
+def test_as_a_conditional_dependency(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/falconer")
+    dependency = {"name": "falconer", "version": "*", "alias": "zookeeper", "condition": "zookeeper.enabled"}
+    (tmp_path / "Chart.yaml").write_text(json.dumps({"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}))
+    for enabled in (True, False):
+        assert ("StatefulSet" in run("helm", "template", "shop", tmp_path, "--set", f"zookeeper.enabled={enabled}").stdout) == enabled
+
+
+def test_with_the_values_of_the_previous_release(tmp_path):
+    """This is what `helm upgrade --reuse-values` renders."""
+    shutil.copytree(CHART, tmp_path / "chart")
+    shutil.copy(ROOT / "packaging/tests/values-0.2.0.yaml", tmp_path / "chart/values.yaml")
+    text = run("helm", "template", "falconer", tmp_path / "chart").stdout
+    assert "volumeClaimTemplates" in text and "terminationGracePeriodSeconds: 70" in text
+
+
+def test_the_first_sync_of_argo_cd(tmp_path):
+    release, values = Release(tmp_path), {"replicas": 1}
+    release.objects = render(values)
+    release.run_hook("pre-upgrade")
+    release.apply(values)
+    assert voters(release.pods[1]) == [1]
+
+
+def test_a_pod_outlasts_its_deletion_while_the_quorum_needs_it(tmp_path):
+    release = Release(tmp_path)
+    release.apply({"stopTimeoutSeconds": 150})
+    release.delete(3)
+    needed = release.pods[2]
+    needed.wait_until(lambda: needed.execute("falconer", "sync", "/", check=False).returncode == 0)
+    with ThreadPoolExecutor() as pool:
+        deletion = pool.submit(release.delete, 2)
+        needed.wait_until(lambda: "these voters are not ready: 3" in needed.log())
+        release.pods[1].execute("falconer", "create", "/a", "b")
+        assert not deletion.done()
+        release.create(3)
+        deletion.result(timeout=60)
+    assert release.pods[3].execute("falconer", "get", "/a").stdout == "b"
 
 
 def discovery(version, *kinds):

@@ -1,10 +1,13 @@
-# Number of servers, all of which vote. Change it with `helm upgrade`, never with `kubectl scale`.
+# Number of servers, all of which vote. Change it with `helm upgrade`, never with `kubectl scale`. `replicaCount` overrides it.
 replicas: 3
 
 # The image with a shell: `docker build -f packaging/Containerfile --target zookeeper`.
 image:
+  # `global.imageRegistry` overrides it, unless the repository starts with a host.
+  registry: ""
   repository: falconer
   tag: zookeeper
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of image pull secrets.
   pullSecrets: []
@@ -31,8 +34,12 @@ scaling:
   timeoutSeconds: 240
 
 persistence:
+  # If false, a server loses its data with its pod. Only for tests.
+  enabled: true
+  accessModes: [ReadWriteOnce]
+  annotations: {}
   size: 20Gi
-  # If empty, the cluster's default class.
+  # If empty, the cluster's default class; "-" is no class. `storageClass` means the same.
   storageClassName: ""
 
 # The server starts one thread per requested CPU, and divides the memory limit between the tree, its clients and its own work.
@@ -45,6 +52,14 @@ resources:
 
 # Time that a starting server may take to answer its first probe.
 startupTimeoutSeconds: 600
+# Time that a pod delays its end while the quorum depends on it, because other servers are not ready.
+stopTimeoutSeconds: 60
+# Their keys, such as `periodSeconds`, replace the chart's. `enabled: false` removes the probe.
+startupProbe: {}
+readinessProbe: {}
+livenessProbe: {}
+updateStrategy:
+  type: RollingUpdate
 
 podDisruptionBudget:
   enabled: true
@@ -57,6 +72,20 @@ serviceMonitor:
 
 service:
   type: ClusterIP
+  annotations: {}
+  # If 0, Kubernetes chooses one.
+  nodePort: 0
+  loadBalancerSourceRanges: []
+
+# Closes the peer port to other pods.
+networkPolicy:
+  enabled: false
+  # Who may connect to the client port, in the form of an ingress rule's `from`. If empty, everyone.
+  clients: []
+
+serviceAccount:
+  create: false
+  name: ""
   annotations: {}
 
 # RuntimeDefault forbids io_uring, so the servers use epoll. To allow it, install packaging/seccomp.json on every node and set
@@ -72,6 +101,8 @@ nodeSelector: {}
 tolerations: []
 topologySpreadConstraints: []
 priorityClassName: ""
+schedulerName: ""
+hostAliases: []
 podAnnotations: {}
 podLabels: {}
 
@@ -84,12 +115,12 @@ nameOverride: ""
 fullnameOverride: ""
 # Added to every object.
 commonLabels: {}
-serviceAccountName: ""
+commonAnnotations: {}
 # In the form of a pod spec. Added to `image.pullSecrets` and `global.imagePullSecrets`.
 imagePullSecrets: []
 # Its keys replace those that `antiAffinity` generates.
 affinity: {}
-# Their keys replace the chart's.
+# Their keys replace the chart's. `enabled: false` leaves the context to a platform that assigns the ids, such as OpenShift.
 podSecurityContext: {}
 containerSecurityContext: {}
 # For the server's pod, in the form of a pod spec.
@@ -97,3 +128,5 @@ extraEnv: []
 extraEnvFrom: []
 initContainers: []
 sidecars: []
+# Further objects. They may contain templates.
+extraDeploy: []

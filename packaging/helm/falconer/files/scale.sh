@@ -6,11 +6,11 @@ set -uo pipefail
 mode=$1
 shift
 wanted=("$@")
-FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password) || exit
-export FALCONER_AUTH
 
 change_membership() {
     local config ids id server changes=()
+    local -x FALCONER_AUTH
+    FALCONER_AUTH=digest:super:$(cat /run/falconer/secret/super-password) || return
     config=$(falconer config) || return
     mapfile -t ids < <(sed -n 's/^server\.\([0-9]*\)=.*/\1/p' <<<"$config")
     for id in "${ids[@]}"; do
@@ -32,11 +32,11 @@ in_plaintext() (
 # Argo CD also runs this hook before the first sync. The headless service names every pod, ready or not, so a release without any name has
 # no server to remove. A name server that fails must not look like that, so the cluster's own name has to resolve.
 has_no_pods() { getent hosts "$CLUSTER_API" >/dev/null && ! getent hosts "$SERVERS_DOMAIN" >/dev/null; }
-if [[ $mode = shrink ]] && has_no_pods && sleep 2 && has_no_pods; then
-    echo "no server exists yet"
-    exit 0
-fi
 
 until change_membership || in_plaintext change_membership; do
+    if [[ $mode = shrink ]] && has_no_pods && sleep 2 && has_no_pods; then
+        echo "no server exists yet"
+        exit 0
+    fi
     sleep 2
 done

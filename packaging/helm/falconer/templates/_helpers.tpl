@@ -9,6 +9,14 @@
 {{- .Values.existingSecret | default (include "falconer.name" .) -}}
 {{- end }}
 
+{{- define "falconer.serviceAccountName" -}}
+{{- (.Values.serviceAccount).name | default (empty (.Values.serviceAccount).create | ternary "" (include "falconer.name" .)) -}}
+{{- end }}
+
+{{- define "falconer.replicas" -}}
+{{- .Values.replicaCount | default .Values.replicas -}}
+{{- end }}
+
 {{/* The domain under which each pod has a DNS name. */}}
 {{- define "falconer.domain" -}}
 {{ include "falconer.name" . }}-servers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -17,7 +25,7 @@
 {{/* The DNS names of the servers in the order of their ids, as a JSON array. */}}
 {{- define "falconer.hosts" -}}
 {{- $hosts := list -}}
-{{- range until (int .Values.replicas) -}}
+{{- range until (include "falconer.replicas" . | int) -}}
 {{- $hosts = append $hosts (printf "%s-%d.%s" (include "falconer.name" $) (add1 .) (include "falconer.domain" $)) -}}
 {{- end -}}
 {{- toJson $hosts -}}
@@ -92,7 +100,7 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 {{- $security := dict "runAsNonRoot" true "runAsUser" 1000 "runAsGroup" 1000 "fsGroup" 1000 "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" .Values.seccompProfile }}
 securityContext: {{ include "falconer.override" (list $security .Values.podSecurityContext) }}
-{{- with concat .Values.image.pullSecrets .Values.imagePullSecrets (get (.Values.global | default dict) "imagePullSecrets" | default list) }}
+{{- with concat .Values.image.pullSecrets (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
 imagePullSecrets:
   {{- range . }}
   - {{ kindIs "string" . | ternary (dict "name" .) . | toJson }}
@@ -104,13 +112,25 @@ nodeSelector: {{ toJson . }}
 {{- with .Values.tolerations }}
 tolerations: {{ toJson . }}
 {{- end }}
+{{- with .Values.schedulerName }}
+schedulerName: {{ quote . }}
+{{- end }}
+{{- with .Values.hostAliases }}
+hostAliases: {{ toJson . }}
+{{- end }}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
 {{- define "falconer.container" -}}
-image: {{ printf "%s:%s" .Values.image.repository .Values.image.tag | quote }}
+{{- $registry := .Values.image.registry -}}
+{{- /* A repository that starts with a host already names its registry. */ -}}
+{{- if not (regexMatch "^(localhost|[^/]*[.:][^/]*)/" .Values.image.repository) -}}
+{{- $registry = (.Values.global).imageRegistry | default $registry -}}
+{{- end -}}
+{{- $name := list $registry .Values.image.repository | compact | join "/" -}}
+image: {{ list (printf "%s:%s" $name .Values.image.tag) .Values.image.digest | compact | join "@" | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- $security := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
 securityContext: {{ include "falconer.override" (list $security .Values.containerSecurityContext) }}
@@ -153,11 +173,11 @@ securityContext: {{ include "falconer.override" (list $security .Values.containe
 {{- end }}
 {{- end }}
 
-{{/* Takes a list of two maps, and prints the first as JSON with the keys of the second replaced. */}}
+{{/* Takes a list of two maps, and prints the first as JSON with the keys of the second replaced. `enabled: false` gives null. */}}
 {{- define "falconer.override" -}}
 {{- $result := first . -}}
 {{- range $key, $value := last . -}}
 {{- $_ := set $result $key $value -}}
 {{- end -}}
-{{- toJson $result -}}
+{{- dig "enabled" true $result | ternary (omit $result "enabled" | toJson) "null" -}}
 {{- end }}

@@ -3,6 +3,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "falconer.name" . }}
   namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 data:

@@ -4,6 +4,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ include "falconer.name" . }}
   namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 spec:

@@ -12,13 +12,15 @@ metadata:
   annotations:
     helm.sh/hook: {{ $hooks }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- with .Values.commonAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   activeDeadlineSeconds: {{ int .Values.scaling.timeoutSeconds }}
   template:
     metadata:
       labels:
-        {{- include "falconer.releaseLabels" . | nindent 8 }}
-        app.kubernetes.io/component: scaling
+        {{- merge (dict "app.kubernetes.io/component" "scaling") (include "falconer.releaseLabels" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
     spec:
       {{- include "falconer.pod" . | nindent 6 }}
       restartPolicy: Never
@@ -57,7 +59,11 @@ spec:
           volumeMounts:
             {{- include "falconer.secretMounts" . | nindent 12 }}
       volumes:
-        {{- include "falconer.secretVolumes" . | nindent 8 }}
+        {{- /* Before Argo CD's first sync, the secrets do not exist yet. */}}
+        {{- range include "falconer.secretVolumes" . | fromYamlArray }}
+        {{- $_ := set .secret "optional" true }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -6,6 +6,7 @@ kind: Secret
 metadata:
   name: {{ include "falconer.name" . }}
   namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 type: Opaque

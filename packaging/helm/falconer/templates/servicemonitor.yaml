@@ -4,6 +4,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ include "falconer.name" . }}
   namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
   labels:
     {{- merge (dict) .Values.serviceMonitor.labels (include "falconer.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:

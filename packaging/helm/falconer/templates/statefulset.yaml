@@ -1,18 +1,22 @@
+{{- /* `helm upgrade --reuse-values` omits the values that the previous chart lacked. */ -}}
+{{- $stopTimeout := hasKey .Values "stopTimeoutSeconds" | ternary .Values.stopTimeoutSeconds 60 -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "falconer.name" . }}
   namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 spec:
   serviceName: {{ include "falconer.name" . }}-servers
-  replicas: {{ .Values.replicas }}
+  replicas: {{ include "falconer.replicas" . }}
   # The pod ordinal is the server id.
   ordinals:
     start: 1
   # Bootstrap needs all servers running. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
+  updateStrategy: {{ toJson .Values.updateStrategy }}
   minReadySeconds: 5
   selector:
     matchLabels:
@@ -20,7 +24,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels .Values.commonLabels | toYaml | nindent 8 }}
+        {{- merge (include "falconer.serverLabels" . | fromYaml) .Values.podLabels (.Values.commonLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         # Excludes the server list, so that scaling restarts no pod.
         checksum/settings: {{ include "falconer.settings" . | sha256sum | quote }}
@@ -29,7 +33,7 @@ spec:
         {{- end }}
     spec:
       {{- include "falconer.pod" . | nindent 6 }}
-      terminationGracePeriodSeconds: 10
+      terminationGracePeriodSeconds: {{ add $stopTimeout 10 }}
       {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "falconer.serverLabels" . | fromYaml)) }}
       {{- $affinity := dict }}
       {{- if eq .Values.antiAffinity "required" }}
@@ -40,7 +44,7 @@ spec:
       {{- if or $affinity .Values.affinity }}
       affinity: {{ include "falconer.override" (list $affinity .Values.affinity) }}
       {{- end }}
-      {{- with .Values.serviceAccountName }}
+      {{- with include "falconer.serviceAccountName" . }}
       serviceAccountName: {{ quote . }}
       {{- end }}
       {{- with .Values.initContainers }}
@@ -97,23 +101,24 @@ spec:
               containerPort: 2888
             - name: metrics
               containerPort: 7000
-          startupProbe:
-            httpGet:
-              path: /livez
-              port: metrics
-            periodSeconds: 2
-            failureThreshold: {{ div .Values.startupTimeoutSeconds 2 }}
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: metrics
-            periodSeconds: 2
-          livenessProbe:
-            httpGet:
-              path: /livez
-              port: metrics
-            periodSeconds: 10
-            timeoutSeconds: 5
+          {{- $live := dict "path" "/livez" "port" "metrics" }}
+          {{- range $name, $probe := dict
+            "startupProbe" (dict "httpGet" $live "periodSeconds" 2 "failureThreshold" (div .Values.startupTimeoutSeconds 2))
+            "readinessProbe" (dict "httpGet" (dict "path" "/readyz" "port" "metrics") "periodSeconds" 2)
+            "livenessProbe" (dict "httpGet" $live "periodSeconds" 10 "timeoutSeconds" 5)
+          }}
+          {{ $name }}: {{ include "falconer.override" (list $probe (get $.Values $name | default dict)) }}
+          {{- end }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - bash
+                  - -c
+                  - |
+                    {{- .Files.Get "files/stop.sh" | trim | nindent 20 }}
+                  - stop.sh
+                  - {{ int $stopTimeout | quote }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - name: data
@@ -136,14 +141,24 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- with .Values.persistence }}
+  {{- if not (dig "enabled" true .) }}
+        - name: data
+          emptyDir: {}
+  {{- else }}
   volumeClaimTemplates:
     - metadata:
         name: data
+        {{- with .annotations }}
+        annotations: {{ toJson . }}
+        {{- end }}
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClassName }}
-        storageClassName: {{ quote . }}
+        accessModes: {{ .accessModes | default (list "ReadWriteOnce") | toJson }}
+        {{- with .storageClassName | default .storageClass }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.persistence.size | quote }}
+            storage: {{ .size | quote }}
+  {{- end }}
+  {{- end }}
