@@ -144,7 +144,8 @@ pub fn read_nodes(from: &mut ClientConnection, paths: &[&str], parts: NodeParts)
                         let what = format!("cannot read the full ACL of {path}: authenticate with the admin permission, or use --no-acl");
                         return Err(CliError::Failed(what));
                     }
-                    entry.acl = (!list.is_open()).then(|| EncodedAcl::of(&list));
+                    // ClickHouse Keeper reports the open ACL as an empty list.
+                    entry.acl = (!list.is_open() && list.iter().next().is_some()).then(|| EncodedAcl::of(&list));
                 }
                 Response::Stat(stat) => stored_owner = Some(stat.ephemeral_owner),
                 Response::Data(data, stat) => {

@@ -7,6 +7,9 @@
 mod compare;
 mod counters;
 mod endpoint;
+mod exact_copy;
+mod keeper;
+mod migration;
 mod records;
 mod report;
 mod task;
@@ -17,6 +20,7 @@ use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::path::{self, ServerPath};
 use crate::transfer::sequence::CounterOptions;
+use crate::typed_flags::TypedFlags;
 use clap::Args;
 use falconer_runtime::config::{Password, SaslLogin};
 use falconer_runtime::logging::stderr_line;
@@ -28,21 +32,32 @@ use task::MirrorTask;
 /// Copies SOURCE to TARGET and then applies every change until stopped. Runs a full comparison periodically and after each reconnect. Never
 /// writes to the source. Ephemeral nodes are not copied, and those in the target are kept. The connection options apply to the target; use
 /// the --source-* options for the source.
+///
+/// The copies get new versions, times and zxids. To keep those, as ClickHouse requires, use --to-backup, `falconer restore` and --verify.
 #[derive(Args, Debug)]
 pub struct Mirror {
+    #[command(flatten)]
+    typed: TypedFlags,
     /// Subtree to copy: /PATH, or HOST:PORT,.../PATH for another server.
     #[arg(value_parser = path::place)]
     source: ServerPath,
     /// Path of the copy, in the same form as SOURCE.
-    #[arg(value_parser = path::place)]
-    target: ServerPath,
+    #[arg(value_parser = path::place, required_unless_present = "to_backup")]
+    target: Option<ServerPath>,
+    /// Copy the whole tree with every Stat into a backup file. Finishes when the source has stopped changing and, without --once, has no
+    /// ephemeral nodes.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "verify"])]
+    to_backup: Option<PathBuf>,
+    /// Compare two whole trees with every Stat, change nothing, and fail if they differ.
+    #[arg(long, conflicts_with_all = ["overwrite", "compare_every"])]
+    verify: bool,
     /// Exit as soon as a comparison finds no differences.
     #[arg(long)]
     once: bool,
     /// Show the differences without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Overwrite changes that other clients made to the target, instead of failing.
+    /// Overwrite changes that other clients made to the target, or the file of --to-backup, instead of failing.
     #[arg(long)]
     overwrite: bool,
     /// Skip this source path and its descendants. Can be repeated.
@@ -56,7 +71,7 @@ pub struct Mirror {
     compare_every: Option<u32>,
     #[command(flatten)]
     counters: CounterOptions,
-    /// Maximum number of nodes to read or write per second.
+    /// Maximum number of nodes to read or write per second. The default does not apply to --to-backup and --verify.
     #[arg(long, value_name = "NODES", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Print one JSON object per line.
@@ -93,9 +108,13 @@ impl Mirror {
         Ok(ClientSettings { server, sasl: self.source_sasl.clone().or(access.sasl), ..access })
     }
 
+    fn target(&self) -> &ServerPath {
+        self.target.as_ref().expect("clap requires TARGET without --to-backup")
+    }
+
     fn target_access(&self) -> Result<ClientSettings, CliError> {
         let access = self.to.access()?;
-        Ok(ClientSettings { server: self.target.server.clone().unwrap_or(access.server), ..access })
+        Ok(ClientSettings { server: self.target().server.clone().unwrap_or(access.server), ..access })
     }
 
     /// Builds the error for a missing source, which must never cause the copy to be deleted.
@@ -107,6 +126,20 @@ impl Mirror {
         if self.compare_every.is_some() && (self.once || self.dry_run) {
             stderr_line!("--compare-every has no effect with --once or --dry-run");
         }
+        if self.to_backup.is_some() || self.verify {
+            self.typed
+                .reject(&["exclude", "no_acl", "dry_run", "large_counters"], "with --to-backup or --verify, which cover everything")?;
+        }
+        if let Some(file) = &self.to_backup {
+            if self.source.server.is_some() {
+                let for_target = ["server", "auth", "sasl", "client_config", "tls_ca", "tls_cert", "tls_key"];
+                self.typed.reject(&for_target, "without a target; use the --source-* options")?;
+            }
+            return migration::to_backup(self, file);
+        }
+        if self.verify {
+            return migration::verify(self);
+        }
         let mut task = MirrorTask::open(self)?;
         let done = if self.dry_run { task.show() } else { task.run() };
         task.close();
@@ -114,11 +147,11 @@ impl Mirror {
     }
 }
 
-/// Runs the mirror. Without `--once`, being stopped by a signal counts as success.
+/// Runs the mirror. For a continuous mirror, being stopped by a signal counts as success.
 pub fn run(mirror: &Mirror) -> Exit {
     match mirror.work() {
         Ok(()) => Exit::Clean,
-        Err(error) if error.is_closed_pipe() => Exit::Clean,
+        Err(error) if error.is_closed_pipe() && !mirror.verify && mirror.to_backup.is_none() => Exit::Clean,
         Err(error) => {
             stderr_line!("{error}");
             error.exit()

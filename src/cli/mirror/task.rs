@@ -5,6 +5,7 @@ use super::Mirror;
 use super::compare::{ListedNode, ListingDiff, MirrorConflict, MirrorLedger, MirroredNode, side_by_side};
 use super::counters;
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
+use super::keeper::{self, KEEPER};
 use super::records::{self, MIRRORS, MirrorOrigin};
 use super::report::{MirrorReport, MirrorState};
 use crate::error::CliError;
@@ -26,14 +27,14 @@ use std::time::{Duration, Instant};
 /// Maximum number of deletes per transaction.
 const DELETE_AT_ONCE: usize = 1000;
 /// Maximum number of comparisons with `--once`. Needing more means that the source keeps changing.
-const PASSES: usize = 5;
+pub const PASSES: usize = 5;
 /// Maximum number of attempts to read the changed nodes without a concurrent change.
 const READ_ATTEMPTS_MAX: usize = 3;
 /// Maximum number of consecutive transactions that may fail because of concurrent writes to the target.
 const REJECTIONS_MAX: usize = 10;
 /// Interval between checks for signals and for the target's watch events.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// Number of counter steps that count as one node for `--rate`. They are batched and carry no data.
 const STEPS_PER_NODE: usize = 10;
 /// Interval at which the sequence counters of changed directories are copied while following.
@@ -43,7 +44,7 @@ const COUNTERS_INTERVAL: Duration = Duration::from_millis(500);
 const COMPARE_EVERY: Duration = Duration::from_secs(600);
 const COMPARE_EVERY_WITHOUT_WATCHES: Duration = Duration::from_secs(10);
 /// Minimum ratio of the pause between comparisons to the time spent listing.
-const PAUSE_FACTOR: u32 = 9;
+pub const PAUSE_FACTOR: u32 = 9;
 
 pub struct MirrorTask<'a> {
     arguments: &'a Mirror,
@@ -67,14 +68,17 @@ pub struct MirrorTask<'a> {
 impl<'a> MirrorTask<'a> {
     pub fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
         let timeout_s = arguments.to.timeout_s();
-        let source = MirrorEndpoint::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
-        let target = MirrorEndpoint::open(arguments.target_access()?, timeout_s, &arguments.target.path)?;
+        let mut source = MirrorEndpoint::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
+        let mut target = MirrorEndpoint::open(arguments.target_access()?, timeout_s, &arguments.target().path)?;
         let mut excluded = Vec::new();
         for path in &arguments.exclude {
             let inside = below(&source.top, path).filter(|path| *path != ROOT);
             excluded.push(inside.ok_or_else(|| CliError::Usage(format!("--exclude {path}: the path is not below {}", source.top)))?.into());
         }
-        for side in [&source, &target] {
+        for side in [&mut source, &mut target] {
+            if side.server_path() == ROOT && keeper::has_system_nodes(&mut side.connection)? {
+                excluded.push(KEEPER.into());
+            }
             for system in [SYSTEM, MIRRORS] {
                 if below(system, &side.server_path()).is_some() {
                     return Err(CliError::Usage(format!("cannot mirror from or to {system}: the path is reserved")));
@@ -362,6 +366,9 @@ impl<'a> MirrorTask<'a> {
                 return Err(CliError::Failed(format!("cannot mirror ephemeral node {}", arguments.source.path)));
             }
             limiter.spend(1)?;
+            if source.is_some() {
+                keeper::warn_if_clickhouse(if path == ROOT { &arguments.source.path } else { &path });
+            }
             let is_root = is_root && path == ROOT;
             if let Err(found) = diff.take(path, source, target, ledger, is_root) {
                 conflict = Some(found);
@@ -559,6 +566,6 @@ fn surplus(target: &MirrorEndpoint, diff: &ListingDiff) -> Vec<SubtreeEntry> {
 }
 
 /// Returns true if a connection or session failed, rather than a request.
-fn is_interruption(error: &CliError) -> bool {
+pub fn is_interruption(error: &CliError) -> bool {
     error.is_interruption() || matches!(error, CliError::Expired) || matches!(error, CliError::Io(_)) && !error.is_closed_pipe()
 }

@@ -53,6 +53,8 @@ pub use records::{TreeSummary, ZkTreeRecords};
 pub use snapshot::read as read_snapshot;
 pub use snapshot::read_streamed;
 pub use switch::{CutoverPlan, CutoverStep};
+#[doc(hidden)]
+pub use tree::ZkPersistedStat;
 pub use tree::{ZkAclId as FileAcl, ZkNode as FileNode, ZkTree};
 pub use txn::{ZkTxn, ZkTxnOp as FileOp};
 pub use txn_log::ZkTxnLogReader;

@@ -1,0 +1,48 @@
+//! Writes a full backup of a tree that was read from another kind of server.
+
+use super::base::BaseSnapshot;
+use super::file_error;
+use super::take::{check_vacant, create_beside, publish};
+use crate::error::CliError;
+use crate::private_files::Unfinished;
+use falconer_core::log::snapshot::SnapshotFileEncoder;
+use falconer_core::zookeeper::ZkTreeRecords;
+use falconer_wire::batch::LogPosition;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+
+/// Created before the tree is read, so that an unusable path is reported at once.
+pub(crate) struct NewBackupFile<'a> {
+    path: &'a Path,
+    overwrite: bool,
+    unfinished: Unfinished,
+    file: File,
+}
+
+impl<'a> NewBackupFile<'a> {
+    pub fn create(path: &'a Path, overwrite: bool) -> Result<NewBackupFile<'a>, CliError> {
+        check_vacant(path, overwrite)?;
+        let (unfinished, file) = create_beside(path)?;
+        Ok(NewBackupFile { path, overwrite, unfinished, file })
+    }
+
+    /// Gives the file its name once it has been fsynced and verified.
+    pub fn write(mut self, records: &ZkTreeRecords<'_>) -> Result<(), CliError> {
+        self.encode(records).map_err(file_error(self.path))?;
+        BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
+        publish(self.unfinished, self.path, self.overwrite)
+    }
+
+    fn encode(&mut self, records: &ZkTreeRecords<'_>) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        let mut encoder = SnapshotFileEncoder::new(0, LogPosition { zxid: records.zxid, chain: 0 }, &mut bytes);
+        records.write(|chunk| {
+            encoder.chunk(chunk, &mut bytes);
+            self.file.write_all(&bytes).map(|()| bytes.clear())
+        })?;
+        encoder.finish(&mut bytes);
+        self.file.write_all(&bytes)?;
+        self.file.sync_all()
+    }
+}

@@ -1,0 +1,171 @@
+"""The migration that keeps every Stat: `mirror --to-backup`, `restore` and `mirror --verify`."""
+
+import subprocess
+import threading
+from contextlib import contextmanager
+
+import pytest
+import servers
+import wire
+from clickhouse_replicas import PROGRAM, Replicas
+from copies import SETTINGS, describe, falconer
+from kazoo.exceptions import BadVersionError
+from kazoo.security import make_digest_acl
+from sessions import end, kazoo_client
+
+pytestmark = [
+    pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH"),
+    pytest.mark.time_limit(300),
+]
+LOGIN = [("digest", "owner:secret")]
+AUTH = "digest:owner:secret"
+
+
+@contextmanager
+def copying(source, file, *flags):
+    """Yields a running copy that waits for the clients to stop. It must finish once the block has ended."""
+    command = [servers.BINARY, "mirror", f"{source.hosts}/", "--to-backup", file, *flags]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as copy:
+        try:
+            assert any("stop the clients" in line for line in copy.stdout) and not file.exists()
+            yield copy
+            assert "equal" in copy.communicate(timeout=90)[0] and copy.returncode == 0
+        finally:
+            copy.kill()
+
+
+def restore(file, server):
+    falconer("restore", file, server.write_config(server.settings))
+    return server
+
+
+def verify(source, target, code=0):
+    done = falconer("mirror", f"{source.hosts}/", f"{target.hosts}/", "--verify", "--auth", AUTH, "--source-auth", AUTH, code=code)
+    return done.stdout.decode()
+
+
+def tree(client, path):
+    nodes = {path: (*client.get(path), client.get_acls(path)[0])}
+    for name in client.get_children(path):
+        nodes |= tree(client, f"{path}/{name}")
+    return nodes
+
+
+@pytest.mark.skipif(not PROGRAM.exists(), reason="needs ClickHouse: .ci/install clickhouse-server")
+def test_replicated_tables_continue(make_server, tmp_path, request):
+    old, new = make_server({}, apache=True).start(), servers.Ensemble(3, {**servers.QUICK, "maxSessionTimeout": 30_000})
+    request.addfinalizer(new.remove)
+    with Replicas() as replicas:
+        first, second = replicas.start(old.hosts)
+        replicas.insert(range(4))
+        first.query("ALTER TABLE events ADD COLUMN before UInt8 DEFAULT 1")
+        with copying(old, tmp_path / "backup"):
+            replicas.insert(range(4, 8))
+            replicas.stop()
+        for server in new.servers:
+            restore(tmp_path / "backup", server)
+        assert "equal" in verify(old, new.start())
+        clients = [kazoo_client(old), kazoo_client(new)]
+        assert tree(clients[0], replicas.path) == tree(clients[1], replicas.path)
+        assert clients[1].exists(f"{replicas.path}/columns").version == 1
+        for client in clients:
+            end(client)
+        old.kill()
+
+        replicas.start(new.hosts)
+        # The first two are duplicates. A block's hash covers its columns, so this precedes the ALTER.
+        replicas.insert(range(6, 10))
+        second.query("ALTER TABLE events ADD COLUMN after UInt8 DEFAULT 2")
+        for _ in range(2):
+            replicas.insert(range(10, 12))
+        assert replicas.agreed("SELECT * FROM events ORDER BY id").splitlines() == [f"{number}\t1\t2" for number in range(12)]
+
+
+def test_every_field_is_kept_and_compared(make_server, tmp_path):
+    old, file = make_server({}, apache=True).start(), tmp_path / "backup"
+    client = kazoo_client(old, auth_data=LOGIN)
+    for path in ("/keeper/feature_flags", "/t/block_numbers", "/t/metadata", "/t/gone/child", "/t/again", "/t/secret", "/t/größe"):
+        client.create(path, b"\xff", makepath=True)
+    client.create("/t/null", None)
+    client.set("/t/metadata", b"altered")
+    falconer("setquota", "-n", 100, "/t", "--server", old.hosts)
+
+    plain = make_server().start()
+    assert b"looks like ClickHouse" in falconer("mirror", f"{old.hosts}/", f"{plain.hosts}/", "--once").stderr
+    mirrored = kazoo_client(plain)
+    assert mirrored.get("/keeper/feature_flags")[0] != b"\xff"
+    # The request with which a current ClickHouse alters a table.
+    with pytest.raises(BadVersionError):
+        mirrored.set("/t/metadata", b"", version=1)
+    end(mirrored)
+    assert "/t/metadata: differs in versions, times, zxids" in verify(old, plain, code=1)
+
+    client.create("/t/active", ephemeral=True)
+    with copying(old, file, "--source-auth", AUTH):
+        client.set_acls("/t/secret", [make_digest_acl("owner", "secret", all=True)])
+        client.delete("/t/gone", recursive=True)
+        client.delete("/t/again")
+        client.create("/t/again", b"new")
+        client.delete(client.create("/t/block_numbers/block-", sequence=True))
+        client.delete("/t/active")
+    new = restore(file, make_server()).start()
+    assert "equal" in verify(old, new)
+    copy = kazoo_client(new, auth_data=LOGIN)
+    assert tree(copy, "/t") == tree(client, "/t") and copy.get("/keeper/feature_flags")[0] != b"\xff"
+    assert b"count=100" in copy.get("/zookeeper/quota/t/zookeeper_limits")[0]
+    assert copy.set("/t/metadata", b"", version=1).mzxid > client.last_zxid
+    assert copy.create("/t/block_numbers/block-", sequence=True).endswith("0000000001")
+    client.create("/t/again/late")
+    client.set_acls("/t/null", client.get_acls("/t/secret")[0])
+    assert verify(old, new, code=1).splitlines() == [
+        "/t/again: differs in zxids, sequence counter",
+        "/t/again/late: only in the source",
+        "/t/block_numbers: differs in zxids, sequence counter",
+        "/t/metadata: differs in data, versions, times, zxids",
+        "/t/null: differs in ACL, versions",
+        "/t/block_numbers/block-0000000001: only in the target",
+    ]
+    end(client)
+    end(copy)
+
+
+def test_a_copy_survives_a_restart_of_its_source(make_server, tmp_path):
+    old = make_server(SETTINGS).start()
+    session = wire.open_session(old.port, timeout_ms=4000)
+    session.create("/t")
+    session.ok(wire.CREATE_TTL, wire.ttl_record("/t/ttl", 3_600_000))
+    session.create("/t/active", flags=wire.EPHEMERAL)
+    with copying(old, tmp_path / "backup"):
+        old.kill()
+        old.start()
+    new = restore(tmp_path / "backup", make_server(SETTINGS)).start()
+    assert "equal" in verify(old, new)
+    assert describe(wire.open_session(new.port), "/t") == describe(wire.open_session(old.port), "/t")
+
+
+def test_a_failed_copy_leaves_no_file(make_server, tmp_path):
+    old = make_server().start()
+    session, stop = wire.open_session(old.port), threading.Event()
+
+    def fails(*flags, path="/", code=1):
+        done = falconer("mirror", old.hosts + path, "--to-backup", tmp_path / "backup", "--once", *flags, code=code)
+        assert not list(tmp_path.iterdir())
+        return done.stderr.decode()
+
+    def write():
+        while not stop.wait(0.01):
+            session.set_data("/busy", b"")
+
+    session.create("/busy")
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        assert "such as /busy" in fails("--rate", 4)
+    finally:
+        stop.set()
+        writer.join()
+    assert "whole trees" in fails(path="/busy", code=2)
+    assert "--no-acl" in fails("--no-acl", code=2)
+    assert "--source-" in fails("--auth", AUTH, code=2)
+    session.create("/hidden", acl=[(31, "digest", "other:hash")])
+    assert "/hidden" in fails()
