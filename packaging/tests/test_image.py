@@ -168,3 +168,53 @@ def test_volumes_of_zookeeper_need_an_import(tmp_path):
     importer = Container(1, volumes, ["falconer", "import", "/conf/zoo.cfg"])
     assert importer.wait() == 0, importer.log()
     assert Container(1, volumes).wait_until_serving().execute("zkCli.sh", "get", "/old").stdout == "data\n"
+
+
+@pytest.mark.parametrize("path", ["/data", "/bitnami", "/var/lib/zookeeper/data"])
+def test_one_volume_keeps_the_data(path):
+    server = Container(1, [f"--volume=only:{path}"]).wait_until_serving()
+    server.execute("zkCli.sh", "create", "/kept", "a")
+    server.stop()
+    server = Container(1, [f"--volume=only:{path}"]).wait_until_serving()
+    assert server.execute("zkCli.sh", "get", "/kept").stdout == "a\n" and "only one of" not in server.log()
+
+
+def test_a_file_that_puts_the_log_outside_the_volume(tmp_path):
+    (tmp_path / "zoo.cfg").write_text("dataDir = /data\r\ndataLogDir = /datalog\r\nclientPort=2181\r\n")
+    server = Container(1, ["--volume=only:/data", f"--volume={tmp_path}/zoo.cfg:/conf/zoo.cfg"]).wait_until_serving()
+    assert "only one of /data and /datalog" in server.log()
+
+
+def test_a_small_volume_is_told_the_size():
+    server = Container(1, ["--tmpfs=/datalog:size=100m"])
+    assert server.wait() == 1 and "128 MiB" in server.log(), server.log()
+
+
+@pytest.mark.parametrize("prefix, separator", [("ZOOKEEPER", ";"), ("ZOO", ",")], ids=["confluent", "bitnami"])
+def test_the_variables_of_other_images_form_one_ensemble(prefix, separator):
+    shared = {f"{prefix}_SERVERS": separator.join(f"zoo{host}:2888:3888" for host in (1, 2, 3)), "FALCONER_PEER_SECRET": SECRET}
+    servers = [Container(own, [*NAMES, *environment(**shared, **{f"{prefix}_SERVER_ID": own})]) for own in (1, 2, 3)]
+    assert sorted(mode(server.wait_until_serving()) for server in servers) == ["Mode: follower", "Mode: follower", "Mode: leader"]
+
+
+@pytest.mark.parametrize("operator", ["official", "altinity"])
+def test_in_place_of_clickhouse_keeper(tmp_path, operator):
+    members = "".join(f"<server><id>{host - 1}</id><hostname>zoo{host}</hostname><port>9234</port></server>" for host in (1, 2, 3))
+    servers = []
+    for own in (1, 2, 3):
+        home = tmp_path / str(own)
+        home.mkdir()
+        (home / "own.xml").write_text(
+            f"<clickhouse><listen_host>0.0.0.0</listen_host><keeper_server><server_id>{own - 1}</server_id><tcp_port>2181</tcp_port>"
+            "<storage_path>/var/lib/clickhouse</storage_path><http_control><port>9123</port></http_control>"
+            f"<raft_configuration>{members}</raft_configuration></keeper_server></clickhouse>"
+        )
+        flags = {
+            "official": ["--user=101:101", f"--volume={home}:/keeper:ro", *environment(KEEPER_CONFIG="/keeper/own.xml")],
+            "altinity": [f"--volume={home}:/etc/clickhouse-keeper/keeper_config.d:ro"],
+        }
+        servers.append(Container(own, [*NAMES, *flags[operator], *environment(FALCONER_PEER_SECRET=SECRET)]))
+    for server in servers:
+        assert "Uid:\t101\t101" in server.wait_until_serving().execute("cat", "/proc/1/status").stdout
+        assert '"status":"ok"' in server.execute("wget", "-qO-", "http://127.0.0.1:9123/ready").stdout
+        assert server.execute("bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/2181; printf ruok >&3; cat <&3").stdout == "imok"

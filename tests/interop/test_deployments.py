@@ -7,7 +7,9 @@ import subprocess
 
 import pytest
 import servers
-from copies import falconer
+import wire
+from copies import falconer, responds
+from sessions import end, kazoo_client
 
 pytestmark = pytest.mark.falconer_only("these are Falconer's own scripts and commands")
 DEFAULTS = {
@@ -21,8 +23,8 @@ def enter(home, **variables):
     directories = {f"ZOO_{name}_DIR": str(home) for name in ("CONF", "DATA", "DATA_LOG", "LOG")}
     command = [servers.ROOT / "packaging/zookeeper/bin/docker-entrypoint.sh", "true"]
     done = subprocess.run(command, env={"PATH": os.environ["PATH"], **DEFAULTS, **directories, **variables}, capture_output=True, text=True)
-    lines = (home / "zoo.cfg").read_text().split() if done.returncode == 0 else []
-    return done, dict(line.split("=", 1) for line in lines)
+    lines = (home / "zoo.cfg").read_text().splitlines() if done.returncode == 0 else []
+    return done, dict(line.split("=", 1) for line in lines if line)
 
 
 @pytest.mark.parametrize(
@@ -36,7 +38,8 @@ def test_other_images_form_an_ensemble(tmp_path, variables):
     # The second start finds the files of the first.
     for _ in range(2):
         done, config = enter(tmp_path, ZOOKEEPER_PORT="tcp://127.0.0.1:2181", ZOOKEEPER_COLOUR="red", **variables)
-        assert {"server.1": "a:1:2", "server.2": "b:1:2", "clientPort": "7", "tickTime": "900"}.items() <= config.items(), done
+        assert {"clientPort": "7", "tickTime": "900"}.items() <= config.items(), done
+        assert [config[key].removesuffix(";7") for key in ("server.1", "server.2")] == ["a:1:2", "b:1:2"]
         assert (tmp_path / "myid").read_text() == "2\n" and "ZOOKEEPER_COLOUR has no effect" in done.stderr
         assert "ZOOKEEPER_PORT" not in done.stderr
 
@@ -52,10 +55,55 @@ def test_tls_variables(tmp_path):
     assert "clientPort" not in config and "server.1" not in config
 
 
-@pytest.mark.parametrize("name", ["ZOO_ENABLE_AUTH", "ZOO_TLS_CLIENT_ENABLE", "ZOOKEEPER_GROUPS"])
+@pytest.mark.parametrize(
+    "name", ["ZOO_ENABLE_AUTH", "ZOO_TLS_CLIENT_AUTH", "ZOO_SERVER_USERS", "ZOOKEEPER_SERVERS", "ZOO_SSL_X", "ZK_REPLICAS"]
+)
 def test_membership_and_security_are_never_dropped(tmp_path, name):
     done, _ = enter(tmp_path, **{name: "yes"})
     assert done.returncode == 2 and name in done.stderr and not (tmp_path / "zoo.cfg").exists()
+
+
+def test_an_existing_file_does_not_drop_security(tmp_path):
+    enter(tmp_path)
+    done, _ = enter(tmp_path, ZOO_TLS_QUORUM_ENABLE="true")
+    assert done.returncode == 2 and "sslQuorum" in done.stderr
+
+
+def test_confluent_groups_and_irregular_names(tmp_path):
+    variables = {
+        "SERVER_ID": "1",
+        "SERVERS": "localhost:1:2;localhost:3:4",
+        "GROUPS": "1:2",
+        "WEIGHTS": "2;1",
+        "JUTE_MAX_BUFFER": "4000000",
+    }
+    variables |= {"X509_AUTHENTICATION_PROVIDER_SUPER_USER": "CN=a", "QUORUM_LISTEN_ON_ALL_IPS": "false", "LOG4J_ROOT_LOGLEVEL": "WARN"}
+    done, _ = enter(tmp_path, **{f"ZOOKEEPER_{name}": value for name, value in variables.items()})
+    settings = falconer("serve", tmp_path / "zoo.cfg", "--check", "--strict").stdout.decode()
+    assert done.stderr == "" and all(text in settings for text in ("weight = 2", "4000000", "CN=a", 'level = "warn"')), settings
+
+
+def test_bitnami_authentication_tls_and_metrics(make_server, tmp_path):
+    server, tls, secure, metrics = make_server(), servers.ROOT / "tests/tls", servers.free_port(), servers.free_port()
+    (tmp_path / "passwords").write_text('first, a"b\\c&\n')
+    variables = {
+        **{"ENABLE_AUTH": "yes", "SERVER_USERS": "ann;bob", "SERVER_PASSWORDS_FILE": tmp_path / "passwords", "PORT_NUMBER": server.port},
+        **{"TLS_CLIENT_ENABLE": "true", "TLS_CLIENT_KEYSTORE_FILE": tls / "server.pem", "TLS_CLIENT_TRUSTSTORE_FILE": tls / "ca.pem"},
+        **{"TLS_PORT_NUMBER": secure, "ENABLE_PROMETHEUS_METRICS": "yes", "PROMETHEUS_METRICS_PORT_NUMBER": metrics},
+        **{"ENABLE_ADMIN_SERVER": "no", "CFG_4lw_commands_whitelist": "ruok"},
+    }
+    for _ in range(2):
+        done, _ = enter(server.home, **{f"ZOO_{name}": str(value) for name, value in variables.items()})
+        assert (done.returncode, done.stderr) == (0, "")
+    server.config = server.home / "zoo.cfg"
+    client = kazoo_client(server.start(), sasl_options={"mechanism": "DIGEST-MD5", "username": "bob", "password": 'a"b\\c&'})
+    client.create("/a")
+    end(client)
+    assert wire.open_session(server.port).code(wire.EXISTS, wire.path_watch("/a")) == -124
+    over_tls = ("get", "/a", "--server", f"localhost:{secure}", "--sasl", "ann:first", "--tls-ca", tls / "ca.pem")
+    falconer(*over_tls, "--tls-cert", tls / "alice.pem")
+    assert b"certificate" in falconer(*over_tls, code=None).stderr
+    assert servers.four_letters(server.port, b"ruok") == "imok" and responds(f"http://127.0.0.1:{metrics}/metrics")
 
 
 def test_a_java_agent_is_reported():

@@ -2,19 +2,32 @@
 # The entry point of the ZooKeeper-compatible image. Turns the ZOO_* variables into zoo.cfg and myid, unless these files exist, and
 # runs the given command.
 set -euo pipefail
+lib=$(dirname "$(realpath "$0")")/../lib
 # shellcheck source-path=SCRIPTDIR source=../lib/common.sh
-. "$(dirname "$(realpath "$0")")/../lib/common.sh"
+. "$lib/common.sh"
 # shellcheck source-path=SCRIPTDIR source=../lib/other-images.sh
-. "$(dirname "$(realpath "$0")")/../lib/other-images.sh"
+. "$lib/other-images.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/volumes.sh
+. "$lib/volumes.sh"
 
-directories=("$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR")
-mkdir -p "${directories[@]}"
-
-# A server does not run as root. It first takes over the volumes, which the container engine may have created for root.
-if [[ $EUID = 0 && ${1:-} = zkServer.sh ]]; then
-    find -H "${directories[@]}" ! -user zookeeper -exec chown --no-dereference zookeeper {} +
-    HOME=~zookeeper exec setpriv --reuid zookeeper --regid zookeeper --init-groups "$0" "$@"
+# ClickHouse's operators set no command, so Keeper's configuration replaces the default one.
+if [[ $* = "zkServer.sh start-foreground" ]] && { [[ -n ${KEEPER_CONFIG:-} ]] || grep -Rqs keeper_server /etc/clickhouse-keeper; }; then
+    set -- clickhouse-keeper
 fi
+# These commands need no zoo.cfg.
+if [[ ${1:-} = zkCli.sh || ${1:-} = *clickhouse-keeper || (${1:-} = falconer && ! -w $ZOO_DATA_DIR) ]]; then
+    exec "$@"
+fi
+
+read_file_variables
+adopt_other_volumes
+# A server does not run as root.
+if [[ $EUID = 0 && ${1:-} = zkServer.sh ]]; then
+    own_directories zookeeper "$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR"
+    exec_as zookeeper "$0" "$@"
+fi
+mkdir -p "$ZOO_DATA_DIR" "$ZOO_DATA_LOG_DIR" "$ZOO_LOG_DIR"
+choose_log_directory
 
 print_configuration() {
     local lists
@@ -45,29 +58,21 @@ create() {
     mv "$1.new" "$1"
 }
 
-# Prints the root and the mount point of the file system that holds a directory.
-mount_of() { findmnt --noheadings --first-only --direction backward --output FSROOT,TARGET --target "$1" 2>/dev/null || true; }
-
-# Returns success if the directory is lost with the container: it is on the root file system, or on an anonymous volume.
-is_transient() { [[ $(mount_of "$1") =~ (\ /|/[0-9a-f]{64}/_data\ .*)$ ]]; }
-
-# Client commands may run with any environment.
-if [[ ${1:-} = zkCli.sh ]]; then
-    exec "$@"
-fi
+config=$ZOO_CONF_DIR/zoo.cfg
 servers=$(print_servers)
 other_settings=$(print_other_settings)
-if [[ -f $ZOO_CONF_DIR/zoo.cfg ]]; then
-    [[ -z ${ZOOKEEPER_SERVERS:-} ]] || check_existing "$ZOO_CONF_DIR/zoo.cfg" "$(grep '^server' <<<"$servers")"
-    check_existing "$ZOO_CONF_DIR/zoo.cfg" "$(unset "${!ZOO_@}" && print_other_settings 2>/dev/null)"
+if [[ -f $config ]]; then
+    # The official image documents that the file wins over its form of ZOO_SERVERS.
+    [[ -z ${ZOOKEEPER_SERVERS:-}${ZOO_SERVERS:-} || ${ZOO_SERVERS:-} = *=* ]] || check_existing "$config" "$(grep '^server' <<<"$servers")"
+    check_existing "$config" "$other_settings"
 fi
-if is_transient "$ZOO_DATA_LOG_DIR" && ! is_transient "$ZOO_DATA_DIR" && grep -qxF "dataLogDir=$ZOO_DATA_LOG_DIR" <(
-    cat "$ZOO_CONF_DIR/zoo.cfg" 2>/dev/null || print_configuration
-); then
-    echo "${0##*/}: warning: $ZOO_DATA_DIR is a volume but $ZOO_DATA_LOG_DIR is not. A new container would lack the log and refuse to" \
-        "start. Mount a volume there, or set ZOO_DATA_LOG_DIR=$ZOO_DATA_DIR before the first start" >&2
+write_users
+create "$config" "$(print_configuration)"
+id=${ZOOKEEPER_SERVER_ID:-${ZOO_SERVER_ID:-}}
+create "$ZOO_DATA_DIR/myid" "${ZOO_MY_ID:-${id:-1}}"
+if [[ -n $id && $(tr -d '[:space:]' <"$ZOO_DATA_DIR/myid") != "$id" ]] && (($(grep -c '^server\.' "$config") > 1)); then
+    fail "the variables set the server id $id, but $ZOO_DATA_DIR/myid has another; check that this is the right volume"
 fi
-create "$ZOO_CONF_DIR/zoo.cfg" "$(print_configuration)"
-create "$ZOO_DATA_DIR/myid" "${ZOO_MY_ID:-${ZOOKEEPER_SERVER_ID:-${ZOO_SERVER_ID:-1}}}"
+warn_about_volumes "$config"
 export_peer_secret
 exec "$@"

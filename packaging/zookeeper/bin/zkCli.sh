@@ -20,6 +20,11 @@ while [[ ${1:-} = -* ]]; do
     shift 2 || fail "$usage"
 done
 export_client_properties "${CLIENT_JVMFLAGS:-}" "${JVMFLAGS:-}"
+# The login of Bitnami's image.
+if is_on "${ZOO_ENABLE_AUTH:-}" && [[ -n ${ZOO_CLIENT_USER:-} ]]; then
+    [[ -z ${ZOO_CLIENT_PASSWORD_FILE:-} ]] || ZOO_CLIENT_PASSWORD=$(<"$ZOO_CLIENT_PASSWORD_FILE")
+    export FALCONER_SASL=${FALCONER_SASL:-$ZOO_CLIENT_USER:${ZOO_CLIENT_PASSWORD:-}}
+fi
 
 [[ $# -gt 0 ]] || exec falconer shell --zkcli "${options[@]}"
 [[ $1 != quit ]] || exec falconer shell "${options[@]}" <<<"ls /" >/dev/null

@@ -14,20 +14,10 @@ config=${2:-${ZOOCFG:-zoo.cfg}}
 [[ $config = */* ]] || config=${ZOOCFGDIR:-/conf}/$config
 serve=(falconer serve "$config" --profile "$lib/defaults.toml")
 
-# Validates the configuration, and sets `settings` to the effective settings in TOML.
-load_settings() {
-    local errors
+load() {
     echo "Using config: $config" >&2
-    export_peer_secret
-    settings=$("${serve[@]}" --check 2>/dev/null) && return
-    errors=$("${serve[@]}" --check 2>&1 >/dev/null) || true
-    echo "$errors" >&2
-    [[ $errors != *"no peerSecretFile"* ]] || fail "in a container, set FALCONER_PEER_SECRET to the same random string on every server"
-    exit 2
+    load_settings "${serve[@]}"
 }
-
-# setting SECTION KEY: prints an effective setting without its quotes.
-setting() { sed -n "/^\[$1\]$/,/^\[/ s/^$2 = \"\?\([^\"]*\)\"\?$/\1/p" <<<"$settings"; }
 
 is_wildcard() { [[ $1 = 0.0.0.0 || $1 = :: ]]; }
 
@@ -112,11 +102,11 @@ status() {
 }
 
 case $action in
-    start-foreground) load_settings; open_admin_port; exec "${serve[@]}" ;;
-    start) load_settings; open_admin_port; start ;;
-    stop) load_settings; stop ;;
-    restart) load_settings; open_admin_port; stop; start ;;
-    status) load_settings; status ;;
+    start-foreground) load; open_admin_port; exec "${serve[@]}" ;;
+    start) load; open_admin_port; start ;;
+    stop) load; stop ;;
+    restart) load; open_admin_port; stop; start ;;
+    status) load; status ;;
     version) falconer --version ;;
     print-cmd) echo "${serve[*]@Q}" ;;
     *) fail "usage: zkServer.sh [--config DIRECTORY] {start|start-foreground|stop|restart|status|version|print-cmd} [FILE]" ;;

@@ -6,6 +6,24 @@ fail() {
     exit 2
 }
 
+warn() { echo "${0##*/}: warning: $*" >&2; }
+
+is_on() { [[ ${1,,} =~ ^(yes|true|1)$ ]]; }
+is_off() { [[ ${1,,} =~ ^(no|false|0)$ ]]; }
+
+# own_directories USER DIRECTORY...: takes over volumes, which the container engine may have created for root.
+own_directories() {
+    local directory
+    for directory in "${@:2}"; do
+        [[ -n $directory ]] || continue
+        mkdir -p "$directory"
+        find -H "$directory" ! -user "$1" -exec chown --no-dereference "$1" {} +
+    done
+}
+
+# exec_as USER COMMAND...
+exec_as() { HOME=/home/$1 exec setpriv --reuid "$1" --regid "$1" --init-groups "${@:2}"; }
+
 # private_file VARIABLE TEXT: stores TEXT in a file that has no name and is inherited by child processes, and sets VARIABLE to a path
 # that opens it. Nothing is left behind, and the root file system may be read-only.
 private_file() {
@@ -36,6 +54,20 @@ export_peer_secret() {
     unset FALCONER_PEER_SECRET FALCONER_PEER_SECRET_FILE
 }
 
+# Validates the configuration of the given `falconer serve` command, and sets `settings` to the effective settings in TOML.
+load_settings() {
+    local errors
+    export_peer_secret
+    settings=$("$@" --check 2>/dev/null) && return
+    errors=$("$@" --check 2>&1 >/dev/null) || true
+    echo "$errors" >&2
+    [[ ! $errors =~ peerSecretFile|peer_secret_file ]] || fail "in a container, set FALCONER_PEER_SECRET to the same random string on every server"
+    exit 2
+}
+
+# setting SECTION KEY: prints an effective setting without its quotes.
+setting() { sed -n "/^\[$1\]$/,/^\[/ s/^$2 = \"\?\([^\"]*\)\"\?$/\1/p" <<<"$settings"; }
+
 # Passes the TLS and SASL properties in the given JVM options to `falconer` client commands, unless these have a configuration file.
 export_client_properties() {
     local words word properties='' jaas='' section=Client
@@ -45,7 +77,7 @@ export_client_properties() {
         case $word in
             -Djava.security.auth.login.config=*) jaas=${word#*=} ;;
             -Dzookeeper.sasl.clientconfig=*) section=${word#*=} ;&
-            -Dzookeeper.client.secure=* | -Dzookeeper.ssl.*Store.* | -Dzookeeper.sasl.client=*) properties+=${word#-D}$'\n' ;;
+            -Dzookeeper.client.secure=* | -Dzookeeper.ssl.* | -Dzookeeper.sasl.client=*) properties+=${word#-D}$'\n' ;;
         esac
     done
     # JVMFLAGS often names the server's JAAS file. Without a section for clients, ZooKeeper's client does not use SASL.
