@@ -14,6 +14,7 @@ use crate::shard::sampler::RequestSampler;
 use crate::shard::{Shard, ShardStats, WatchSample};
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
 use crate::zab::{RoleStatus, Zab};
+use falconer_wire::batch::Batch;
 use falconer_wire::record::AuthId;
 use std::fmt::Display;
 
@@ -44,6 +45,7 @@ renamed! {
     RequestSampler::is_dear(self: &Self, work: u64) -> bool => is_expensive;
     RequestSampler::passes(self: &mut Self, work: u64) -> bool => skips;
     Sequencer::begin_anew(self: &mut Self) => forget_sessions;
+    Sequencer::fed(self: &mut Self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) => on_batches_read;
     Sequencer::figures(self: &Self) -> SequencerStats => stats;
     Sequencer::is_mending(self: &Self) -> bool => is_repairing;
     Sequencer::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
@@ -62,6 +64,7 @@ renamed! {
     Watches::keep(self: &mut Self, audience: &WatchAudience, number: u64, event: PendingWatchEvent<'_>) => add_to_backlog;
     Watches::last_kept(self: &Self) -> u64 => last_event_number;
     Watches::owes_on_fewer(self: &Self, conn: ConnId, paths: usize) -> bool => has_backlog_on_fewer;
+    Zab::fed(self: &mut Self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) => on_batches_read;
     Zab::is_mending(self: &Self) -> bool => is_repairing;
     Zab::lacks_room(self: &Self) -> bool => lacks_disk_space;
     Zab::make_way(self: &mut Self) -> bool => transfer_before_shutdown;

@@ -388,6 +388,7 @@ impl World {
         let Some(mut process) = machine.process.take() else { return };
         f(self, &mut process);
         process.carry_out();
+        process.pipeline.node().assert_invariants();
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
         let leads = match process.pipeline.node().role_status() {

@@ -542,7 +542,7 @@ impl Pipeline {
             TaskResult::Staged(result) => self.on_staged(result),
             TaskResult::Checked(done) => self.on_validated(done.0, done.1),
             TaskResult::Replaced(made) => self.on_replaced(made),
-            TaskResult::Fed { token, batches } => self.node.fed(token, batches, now.ms),
+            TaskResult::Fed { token, batches } => self.node.on_batches_read(token, batches, now.ms),
             TaskResult::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
             TaskResult::Filled => self.effects.push_back(PipelineEffect::StartAgain),
         }

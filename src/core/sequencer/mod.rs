@@ -189,6 +189,28 @@ impl Sequencer {
         }
     }
 
+    /// Panics if the state of the sequencer or of replication is inconsistent. Call between the steps of the pipeline.
+    #[doc(hidden)]
+    pub fn assert_invariants(&self) {
+        self.zab.assert_invariants();
+        self.proposals.assert_invariants(&self.zab);
+        self.parked.assert_invariants();
+        self.forwarded.assert_invariants();
+        match (self.leadership.leader(), self.zab.role_status()) {
+            (Some(leader), RoleStatus::Leading { epoch, established }) => {
+                assert_eq!((leader.epoch, self.proposals.last().epoch()), (epoch, epoch), "a leader proposes in its own epoch");
+                assert!(established || !leader.accepts_requests(), "a leader serves only once (e,0) is committed");
+            }
+            (Some(_), RoleStatus::Following { .. }) | (None, RoleStatus::Leading { .. }) => {
+                panic!("the sequencer has missed a role change")
+            }
+            // This includes a leader that renews its epoch.
+            (_, RoleStatus::Looking | RoleStatus::Following { .. }) => assert!(!self.holds_proposals(), "only a leader proposes"),
+        }
+        assert!(self.pacing != LargeTxnPacing::Free || self.parked.deferred_bytes() == 0, "only pacing defers requests");
+        assert!(self.held.back().is_none_or(|batch| batch.position().zxid <= self.zab.committed()), "only committed batches are held");
+    }
+
     // ---- queries
 
     fn server(&self) -> u16 {

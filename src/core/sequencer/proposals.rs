@@ -46,6 +46,13 @@ impl Proposals {
         }
     }
 
+    pub fn assert_invariants(&self, zab: &Zab) {
+        assert_eq!(self.unpublished_bytes, self.unpublished.iter().map(|(_, bytes)| bytes).sum::<usize>());
+        assert!(self.ahead.back().is_none_or(|batch| batch.position() == zab.appended()), "batches sent ahead are the last replicated");
+        assert!(self.closed.front().is_none_or(|batch| batch.header().prev_chain == zab.appended().chain), "proposals continue the log");
+        assert!(self.closed.back().is_none_or(|batch| batch.header().chain == self.chain), "the open batch continues the closed ones");
+    }
+
     /// Returns the zxid of the last proposed transaction.
     pub fn last(&self) -> Zxid {
         self.last

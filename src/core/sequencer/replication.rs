@@ -596,8 +596,9 @@ impl Sequencer {
     // ---- completions of background work
 
     /// Completes [`ZabEffect::Feed`]. `None`: the log no longer reaches back that far.
-    pub fn fed(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
-        self.zab.fed(token, batches, now_ms);
+    #[doc(hidden)]
+    pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
+        self.zab.on_batches_read(token, batches, now_ms);
         self.drain_zab_effects(now_ms);
     }
 

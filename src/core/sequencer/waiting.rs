@@ -55,6 +55,13 @@ struct DeferredRequests {
 }
 
 impl ParkedRequests {
+    pub fn assert_invariants(&self) {
+        let size = |request: &ParkedRequest| request.record.len();
+        assert_eq!(self.deferred.bytes, self.deferred.requests.iter().map(size).sum::<usize>());
+        assert_eq!(self.bytes, self.deferred.bytes + self.requests.iter().map(size).sum::<usize>());
+        assert_eq!(self.bytes, self.by_server.values().sum::<usize>());
+    }
+
     fn count(&mut self, request: &ParkedRequest) {
         self.bytes += request.record.len();
         *self.by_server.entry(request.server).or_default() += request.record.len();
@@ -172,6 +179,10 @@ pub(super) struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
+    pub fn assert_invariants(&self) {
+        assert_eq!(self.bytes, self.requests.values().map(|request| request.record.len()).sum::<usize>());
+    }
+
     /// Records a request, keyed by shard, connection and sequence number.
     pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, ids: Option<Arc<Identities>>) {
         self.bytes += record.len();

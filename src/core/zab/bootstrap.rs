@@ -10,10 +10,9 @@
 //! A standalone server that is restarted with a list of new, empty servers has a history but no membership. It leads alone at first, and
 //! adds the others by joint consensus once they have its data.
 
-use super::Zab;
+use super::context::ZabContext;
 use super::election::PreVoteResponse;
 use crate::log::EpochPromise;
-use falconer_wire::batch::LogPosition;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,67 +36,56 @@ impl BootstrapGuard {
         let wrote_own_log = promise.to == u64::from(server) && promise.epoch == last.epoch() && last.counter() > 0;
         BootstrapGuard { started_ms: None, peers_with_history: BTreeSet::new(), reporters: BTreeSet::new(), wrote_own_log }
     }
-}
 
-impl Zab {
-    pub(super) fn start_bootstrap_delay(&mut self) {
-        self.bootstrap.started_ms.get_or_insert(self.now_ms);
+    pub fn on_tick(&mut self, now_ms: u64) {
+        self.started_ms.get_or_insert(now_ms);
     }
 
-    fn has_run_for(&self, ms: u64) -> bool {
-        ms == 0 || self.bootstrap.started_ms.is_some_and(|started_ms| self.now_ms >= started_ms + ms)
+    fn has_run_for(&self, ms: u64, now_ms: u64) -> bool {
+        ms == 0 || self.started_ms.is_some_and(|started_ms| now_ms >= started_ms + ms)
     }
 
-    pub(super) fn is_quorum_by_itself(&self) -> bool {
-        self.voters.is_quorum(|server| server == self.me())
-    }
-
-    /// Notes where the log of `peer` ends. The election itself checks the voters that it needs.
-    pub(super) fn note_history(&mut self, peer: u16, last: LogPosition) {
-        self.bootstrap.reporters.insert(peer);
-        if last.zxid > Zxid::ZERO && (!self.voters.is_voter(peer) || self.is_quorum_by_itself()) {
-            self.bootstrap.peers_with_history.insert(peer);
+    /// Notes where the log of `peer` ends. The election itself checks a peer whose vote it needs.
+    pub fn on_report(&mut self, peer: u16, last: Zxid, is_vote_needed: bool) {
+        self.reporters.insert(peer);
+        if last > Zxid::ZERO && !is_vote_needed {
+            self.peers_with_history.insert(peer);
         } else {
-            self.bootstrap.peers_with_history.remove(&peer);
+            self.peers_with_history.remove(&peer);
         }
     }
 
     /// Whether a server whose vote a bootstrap does not need holds a history.
-    pub(super) fn is_history_elsewhere(&self) -> bool {
-        !self.bootstrap.peers_with_history.is_empty() && !mutant!(BootstrapsBesideEnsemble)
+    pub fn is_history_elsewhere(&self) -> bool {
+        !self.peers_with_history.is_empty() && !mutant!(BootstrapsBesideEnsemble)
     }
 
     /// Whether an existing ensemble has had time to dial this server, or an operator has said that there is none.
-    pub(super) fn has_waited_to_bootstrap(&self) -> bool {
-        let is_over = self.has_run_for(self.config.bootstrap_delay_ms) && (!self.is_quorum_by_itself() || self.has_asked_all());
-        is_over || self.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
+    pub fn has_waited_to_bootstrap(&self, cx: &ZabContext) -> bool {
+        let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms) && (!cx.is_quorum_by_itself() || self.has_asked_all(cx));
+        is_over || cx.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
     }
 
     /// Whether every listed server has reported its log, or has had time to connect and has not.
-    fn has_asked_all(&self) -> bool {
-        let is_absent = |server| !self.outbox.is_up(server) && self.has_run_for(CONNECT_TIMEOUTS * self.config.election_timeout_ms);
-        let is_done = |server| server == self.me() || self.bootstrap.reporters.contains(&server) || is_absent(server);
-        self.voters.servers().all(is_done) || mutant!(SoleVoterAsksNoObserver)
+    fn has_asked_all(&self, cx: &ZabContext) -> bool {
+        let is_absent = |server| !cx.outbox.is_up(server) && self.has_run_for(CONNECT_TIMEOUTS * cx.config.election_timeout_ms, cx.now_ms);
+        let is_done = |server| server == cx.me() || self.reporters.contains(&server) || is_absent(server);
+        cx.voters.servers().all(is_done) || mutant!(SoleVoterAsksNoObserver)
     }
 
-    /// Whether this server holds a history that no ensemble has replicated yet, such as a standalone server's.
-    pub(super) fn has_unreplicated_history(&self) -> bool {
-        self.disk.is_member() && !self.is_empty() && self.voters.has_logged_only(self.me()) && !self.watermarks.knows_peer_of(self.me())
-    }
-
-    /// Whether the pre-vote `replies` show that only this server has data. Imported or copied data may also be on a server that has not
+    /// Whether the pre-vote `responses` show that only this server has data. Imported or copied data may also be on a server that has not
     /// responded, so all must respond unless this server wrote its log itself.
-    pub(super) fn may_lead_alone(&self, replies: &BTreeMap<u16, PreVoteResponse>) -> bool {
-        let responds = |server| replies.contains_key(&server);
-        self.has_unreplicated_history()
-            && replies.iter().all(|(server, reply)| *server == self.me() || reply.granted && !reply.member)
-            && (self.voters.is_unanimous(responds) || self.bootstrap.wrote_own_log && self.voters.is_quorum(responds))
+    pub fn may_lead_alone(&self, cx: &ZabContext, responses: &BTreeMap<u16, PreVoteResponse>) -> bool {
+        let responds = |server| responses.contains_key(&server);
+        cx.has_unreplicated_history()
+            && responses.iter().all(|(server, response)| *server == cx.me() || response.granted && !response.member)
+            && (cx.voters.is_unanimous(responds) || self.wrote_own_log && cx.voters.is_quorum(responds))
     }
 
     /// Explains to an operator why this empty server does not bootstrap, if a peer's history is the reason.
-    pub(super) fn no_bootstrap_reason(&self) -> Option<String> {
-        let peers: Vec<String> = self.bootstrap.peers_with_history.iter().map(u16::to_string).collect();
-        (self.is_empty() && !peers.is_empty()).then(|| {
+    pub fn no_bootstrap_reason(&self) -> Option<String> {
+        let peers: Vec<String> = self.peers_with_history.iter().map(u16::to_string).collect();
+        (!peers.is_empty()).then(|| {
             format!(
                 "this server is empty, but other servers have data: {}. It joins them when they have a \
                  leader. To start a new ensemble instead, stop them and restart this server",

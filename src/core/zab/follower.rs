@@ -2,24 +2,29 @@
 //! order. An observer may receive them from a relay (`relay`). A follower acknowledges only durable batches and never truncates committed
 //! ones.
 
-use super::election::LookingState;
-use super::learners::Learner;
-use super::liveness::LeaderPoll;
+mod relaying;
+mod silence;
+
+use super::context::ZabContext;
+use super::election::EpochCall;
+use super::learners::Learners;
 use super::message::{EpochKind, PeerMessage, SyncMode};
-use super::relay::RelayState;
+use super::role::{NextRole, PreVoteDelay};
 use super::transitions::Cause;
-use super::{RoleChange, Zab, ZabEffect, ZabRole, voters};
+use super::{RoleChange, RoleStatus, ZabEffect, voters};
+use crate::log::EpochPromise;
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
-use falconer_wire::members::NO_SERVER;
+use falconer_wire::members::{NO_SERVER, decode_optional_id};
 use falconer_wire::mutant;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::zxid::Zxid;
-use std::collections::BTreeMap;
+use relaying::RelayState;
+use silence::LeaderPoll;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FollowerStage {
+enum FollowerStage {
     /// Waiting for the promise and earlier appends to become durable.
     Promising,
     /// The source has been sent our log positions.
@@ -34,31 +39,31 @@ pub(super) struct FollowerState {
     pub epoch: u32,
     pub leader: u16,
     /// The server that replicates to us: the leader or, for an observer, a relay. [`NO_SERVER`] if not chosen yet.
-    pub source: u16,
+    source: u16,
     /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
-    pub attempt: u64,
-    pub stage: FollowerStage,
+    attempt: u64,
+    stage: FollowerStage,
     /// The leader's commit zxid, which may be ahead of our log.
-    pub leader_commit: Zxid,
-    pub round: u64,
+    leader_commit: Zxid,
+    round: u64,
     /// Time of the last sign of life from the source.
-    pub heard_ms: u64,
+    received_ms: u64,
     /// Set while the leader is overdue.
-    pub poll: Option<LeaderPoll>,
+    poll: Option<LeaderPoll>,
     /// The start of this sync attempt, or once the promise is durable the time of our `AckEpoch`.
-    pub asked_ms: u64,
+    requested_ms: u64,
     /// Time of the last `Ack`.
-    pub acked_ms: u64,
+    acked_ms: u64,
     /// Time of the last progress in catching up.
-    pub progress_ms: u64,
-    pub ack_due: bool,
+    progress_ms: u64,
+    ack_due: bool,
     /// The leader's (e,0) is committed here.
-    pub serving: bool,
+    serving: bool,
     /// The leader was established when this server joined it, so it does not depend on this server's vote.
-    pub joined_late: bool,
+    joined_late: bool,
     /// Observers that this server relays to.
-    pub behind: BTreeMap<u16, Learner>,
-    pub relay: RelayState,
+    pub observers: Learners,
+    relay: RelayState,
 }
 
 /// This server has committed the writes after `shared`, up to `committed`, and the leader does not have them.
@@ -66,6 +71,10 @@ pub(super) struct FollowerState {
 pub struct HistoryConflict {
     pub shared: Zxid,
     pub committed: Zxid,
+}
+
+impl HistoryConflict {
+    pub(super) const DISCONNECT_REASON: &str = "peer asked to truncate committed transactions";
 }
 
 impl std::fmt::Display for HistoryConflict {
@@ -79,332 +88,378 @@ impl std::fmt::Display for HistoryConflict {
     }
 }
 
-impl Zab {
-    /// Becomes a follower of `leader`. An epoch renewal does not disconnect clients. A vote always goes to the candidate itself, even
-    /// if this server later uses a relay, because the candidate's membership may list it as a voter.
-    pub(super) fn become_follower(&mut self, leader: u16, epoch: u32, term: EpochKind) {
-        if !self.follows(leader) && !matches!(self.role, ZabRole::Looking(_)) {
-            self.become_looking(true, Cause::Superseded(leader));
-        }
-        self.back_off_if_rejoining(leader, epoch);
-        self.log.clear_queue();
-        self.restart.end_grace_period();
-        let heard_ms = self.now_ms + self.config.election_timeout_ms;
-        let attempt = self.random_below(u64::MAX);
-        let source = if term == EpochKind::Established && self.may_use_relay() { NO_SERVER } else { leader };
-        self.role = ZabRole::Follower(FollowerState {
+impl FollowerState {
+    /// Starts following `leader` and promises its epoch. A vote always goes to the candidate itself, even if this server later uses a
+    /// relay, because the candidate's membership may list it as a voter.
+    pub fn start(cx: &mut ZabContext, leader: u16, call: EpochCall) -> FollowerState {
+        let (epoch, joined_late) = (call.epoch, call.term == EpochKind::Established);
+        cx.back_off_if_rejoining(leader, epoch);
+        cx.log.clear_queue();
+        cx.restart.end_grace_period();
+        let received_ms = cx.now_ms + cx.config.election_timeout_ms;
+        let mut follower = FollowerState {
             epoch,
             leader,
-            source,
-            attempt,
+            source: if joined_late && relaying::may_use_relay(cx) { NO_SERVER } else { leader },
+            attempt: cx.random_below(u64::MAX),
             stage: FollowerStage::Promising,
             leader_commit: Zxid::ZERO,
             round: 0,
-            heard_ms,
+            received_ms,
             poll: None,
-            asked_ms: self.now_ms,
-            acked_ms: self.now_ms,
-            progress_ms: heard_ms,
+            requested_ms: cx.now_ms,
+            acked_ms: cx.now_ms,
+            progress_ms: received_ms,
             ack_due: false,
             serving: false,
-            joined_late: term == EpochKind::Established,
-            behind: BTreeMap::new(),
-            relay: RelayState::new(heard_ms),
-        });
-        self.note_role(if term == EpochKind::Established { Cause::Invited } else { Cause::Voted });
+            joined_late,
+            observers: Learners::of_relay(epoch),
+            relay: RelayState::new(received_ms),
+        };
+        cx.transitions.record(follower.status(), epoch, if joined_late { Cause::Invited } else { Cause::Voted });
+        if !cx.quarantine_if_rolled_back(follower.is_dispensable()) {
+            follower.promise_epoch(cx, call);
+            follower.reconsider_source(cx);
+        }
+        follower
+    }
+
+    /// Stops following, before the server starts looking.
+    pub fn stop(&mut self, cx: &mut ZabContext, cause: Cause) {
+        self.withdraw_relay_offer(cx);
+        cx.log.clear_queue();
+        if let Cause::LeaderSteppedDown(_) = cause {
+            cx.ended = cx.ended.max(self.epoch);
+        }
+        cx.transitions.has_leader_failed = cause.is_leader_failure();
+        cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
+    }
+
+    pub fn assert_invariants(&self, cx: &ZabContext) {
+        assert!(self.epoch >= cx.disk.promise().epoch, "a follower has promised no later epoch");
+        if self.stage != FollowerStage::Promising {
+            assert_eq!(self.epoch, cx.disk.promise().epoch, "a follower reports its log only once its promise is durable");
+            assert_ne!(self.source, NO_SERVER, "a follower reports its log to a source");
+        }
+        assert!(self.stage == FollowerStage::Active || cx.log.next_queued().is_none(), "batches are queued only once the logs agree");
+        assert!(!self.serving || cx.log.committed().epoch() == self.epoch, "a follower serves only once (e,0) is committed");
+        assert!(self.serving || self.observers.ids().next().is_none(), "only a serving follower relays");
+        self.observers.assert_invariants(cx);
+    }
+
+    pub fn status(&self) -> RoleStatus {
+        RoleStatus::Following { leader: self.leader, serving: self.serving }
+    }
+
+    /// Whether the ensemble has a leader without this server, which does not serve yet.
+    pub fn is_dispensable(&self) -> bool {
+        self.joined_late && !self.serving
+    }
+
+    /// Returns how long the promise, or else the next batch, has been waiting for the disk.
+    pub fn disk_wait_ms(&self, cx: &ZabContext) -> u64 {
+        if self.stage == FollowerStage::Promising { cx.now_ms.saturating_sub(self.requested_ms) } else { cx.log.stalled_ms(cx.now_ms) }
+    }
+
+    // ---- inputs
+
+    pub fn deadline_ms(&self, cx: &ZabContext) -> u64 {
+        if self.source == NO_SERVER { self.relay.wait_until_ms } else { self.source_deadline_ms(cx) }
+    }
+
+    #[must_use]
+    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+        if let Some(next) = self.check_source(cx) {
+            return Some(next);
+        }
+        self.reconsider_source(cx);
+        self.reconnect_if_stalled(cx);
+        None
+    }
+
+    pub fn flush(&mut self, cx: &mut ZabContext) {
+        self.flush_relay(cx);
+        self.send_ack(cx);
+    }
+
+    pub fn keep_alive(&mut self, cx: &mut ZabContext) {
+        self.observers.send_commits(cx, true);
+        self.request_ack();
+        self.send_ack(cx);
+    }
+
+    #[must_use]
+    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) -> Option<NextRole> {
+        let is_source = |epoch| peer == self.source && epoch == self.epoch && self.stage != FollowerStage::Promising;
+        match message {
+            PeerMessage::Append { epoch, committed, round, batch } if is_source(epoch) => self.on_append(cx, committed, round, batch),
+            PeerMessage::SyncStart { epoch, attempt, sync } if is_source(epoch) => return self.on_sync_start(cx, attempt, sync),
+            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } if is_source(epoch) => self.on_chunk(cx, zxid, offset, bytes),
+            PeerMessage::StepDown { heir } if peer == self.leader => return Some(self.on_step_down(cx, decode_optional_id(heir))),
+            PeerMessage::Feeds { .. } => self.reconsider_source(cx),
+            PeerMessage::Ack { epoch, upto, round, full } if epoch == self.epoch => {
+                if self.observers.on_ack(cx, peer, upto, round, full) {
+                    self.observers.replicate_to(cx, peer);
+                }
+            }
+            message => self.observers.on_message(cx, peer, &message),
+        }
+        None
+    }
+
+    #[must_use]
+    pub fn on_peer_down(&mut self, cx: &mut ZabContext, peer: u16) -> Option<NextRole> {
+        if peer == self.leader {
+            return Some(NextRole::Looking(PreVoteDelay::Ranked, Cause::LeaderLinkClosed(peer)));
+        }
+        self.observers.remove(peer);
+        self.reconsider_source(cx);
+        None
+    }
+
+    /// Handles our leader stepping down in favour of `successor`, or else of any server.
+    #[must_use]
+    fn on_step_down(&self, cx: &ZabContext, successor: Option<u16>) -> NextRole {
+        let delay = successor.filter(|_| !cx.full).map_or(PreVoteDelay::Ranked, PreVoteDelay::Successor);
+        NextRole::Looking(delay, Cause::LeaderSteppedDown(self.leader))
+    }
+
+    /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
+    #[must_use]
+    pub fn on_epoch_ended(&self, cx: &ZabContext, peer: u16, ended: u32) -> Option<NextRole> {
+        (self.epoch <= ended && cx.voters.is_voter(peer)).then(|| self.on_step_down(cx, Some(peer)))
+    }
+
+    pub fn on_log_durable(&mut self, cx: &mut ZabContext) {
+        self.request_ack();
+        self.send_ack_epoch(cx);
+    }
+
+    /// If the promise `admits` this disk, tells the leader that this server counts towards quorums again.
+    pub fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
+        if admits && self.stage != FollowerStage::Promising {
+            cx.outbox.send(self.leader, &PeerMessage::Counts { epoch: self.epoch });
+        }
+        self.send_ack_epoch(cx);
+    }
+
+    // ---- synchronisation
+
+    fn promise_epoch(&mut self, cx: &mut ZabContext, call: EpochCall) {
+        let (member, version) = (cx.disk.is_member() || call.term.is_first(), call.version.max(cx.version()));
+        let promise = EpochPromise { epoch: self.epoch, to: u64::from(self.leader), cluster: call.cluster, member, version };
+        if promise != cx.disk.promise() {
+            cx.start_promise(promise);
+        }
+        self.send_ack_epoch(cx);
     }
 
     /// Reports our log to the source once the log and the promise are durable.
-    pub(super) fn send_ack_epoch(&mut self) {
-        let settled =
-            (self.is_disk_idle() || mutant!(AcksEpochWhileWriting)) && (!self.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise));
-        let promised = self.disk.promise().epoch;
-        let ZabRole::Follower(follower) = &mut self.role else { return };
-        let settled = settled && follower.source != NO_SERVER;
-        if follower.stage != FollowerStage::Promising || !settled || promised != follower.epoch && !mutant!(ActsOnUnwrittenPromise) {
+    pub fn send_ack_epoch(&mut self, cx: &mut ZabContext) {
+        let FollowerState { leader, source, epoch, attempt, .. } = *self;
+        if self.stage != FollowerStage::Promising || source == NO_SERVER {
             return;
         }
-        follower.stage = FollowerStage::Joined;
-        (follower.progress_ms, follower.asked_ms, follower.heard_ms) = (self.now_ms, self.now_ms, follower.heard_ms.max(self.now_ms));
-        let (leader, source, epoch, attempt) = (follower.leader, follower.source, follower.epoch, follower.attempt);
-        let (member, incarnation) = (self.disk.is_member() || mutant!(ReplacedDiskVotes), self.disk.id());
-        let table = self.log.positions().epochs();
-        self.outbox.send(source, &PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, promised, table });
+        let promised = cx.disk.promise().epoch;
+        let has_promised = promised == epoch && !cx.disk.is_writing_promise() || mutant!(ActsOnUnwrittenPromise);
+        if !has_promised || !cx.is_disk_idle() && !mutant!(AcksEpochWhileWriting) {
+            return;
+        }
+        self.stage = FollowerStage::Joined;
+        (self.progress_ms, self.requested_ms, self.received_ms) = (cx.now_ms, cx.now_ms, self.received_ms.max(cx.now_ms));
+        let (member, incarnation) = (cx.disk.is_member() || mutant!(ReplacedDiskVotes), cx.disk.id());
+        let table = cx.log.positions().epochs();
+        cx.outbox.send(source, &PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, promised, table });
         if source != leader {
-            self.outbox.send(leader, &PeerMessage::FedBy { epoch, source, member, incarnation });
+            cx.outbox.send(leader, &PeerMessage::FedBy { epoch, source, member, incarnation });
         }
-    }
-
-    /// Notifies the leader that this server counts towards quorums again.
-    pub(super) fn send_admitted(&mut self) {
-        let ZabRole::Follower(FollowerState { stage, leader, epoch, .. }) = self.role else { return };
-        if stage != FollowerStage::Promising {
-            self.outbox.send(leader, &PeerMessage::Counts { epoch });
-        }
-    }
-
-    pub(super) fn follower_tick(&mut self) {
-        self.check_source();
-        self.reconsider_source();
-        self.reconnect_if_stalled();
     }
 
     /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is not a stall.
-    fn reconnect_if_stalled(&mut self) {
-        let (now_ms, stall_ms, storing) = (self.now_ms, self.config.join_stall_ms, self.storing);
-        let ZabRole::Follower(follower) = &mut self.role else { return };
-        let caught_up = follower.serving && follower.stage == FollowerStage::Active;
-        if caught_up || storing || follower.stage == FollowerStage::Promising {
-            follower.progress_ms = now_ms;
-        } else if now_ms >= follower.progress_ms + stall_ms {
+    fn reconnect_if_stalled(&mut self, cx: &mut ZabContext) {
+        let caught_up = self.serving && self.stage == FollowerStage::Active;
+        if caught_up || cx.storing || self.stage == FollowerStage::Promising {
+            self.progress_ms = cx.now_ms;
+        } else if cx.now_ms >= self.progress_ms + cx.config.join_stall_ms {
             falconer_wire::mark!("follower reconnects after a stalled sync");
-            follower.progress_ms = now_ms;
-            self.outbox.push(ZabEffect::Disconnect { peer: follower.source, why: "sync with the peer stalled" });
+            self.progress_ms = cx.now_ms;
+            cx.outbox.push(ZabEffect::Disconnect { peer: self.source, why: "sync with the peer stalled" });
         }
     }
 
-    /// Returns the follower state if `peer` is our source in `epoch` and our `AckEpoch` has been sent.
-    fn following(&mut self, peer: u16, epoch: u32) -> Option<&mut FollowerState> {
-        let ZabRole::Follower(follower) = &mut self.role else { return None };
-        (follower.source == peer && follower.epoch == epoch && follower.stage != FollowerStage::Promising).then_some(follower)
-    }
-
-    pub(super) fn sync_start(&mut self, peer: u16, epoch: u32, attempt: u64, sync: SyncMode) {
-        let now_ms = self.now_ms;
-        let Some(follower) = self.following(peer, epoch) else { return };
-        follower.heard_ms = now_ms;
-        if follower.attempt != attempt && !mutant!(TakesWordForEarlierTry) {
-            return;
+    #[must_use]
+    fn on_sync_start(&mut self, cx: &mut ZabContext, attempt: u64, sync: SyncMode) -> Option<NextRole> {
+        self.received_ms = cx.now_ms;
+        if self.attempt != attempt && !mutant!(TakesWordForEarlierTry) {
+            return None;
         }
-        follower.progress_ms = now_ms;
-        let stage = follower.stage;
+        self.progress_ms = cx.now_ms;
         // A candidate responds only once it has won, so only an established leader shows the round trip.
-        if stage == FollowerStage::Joined && follower.joined_late {
-            let asked_ms = follower.asked_ms;
-            self.timeouts.on_round_trip(peer, asked_ms, now_ms);
+        if self.stage == FollowerStage::Joined && self.joined_late {
+            cx.timeouts.on_round_trip(self.source, self.requested_ms, cx.now_ms);
         }
-        match (sync, stage) {
-            (SyncMode::Diff, FollowerStage::Joined) => self.following(peer, epoch).expect("checked above").stage = FollowerStage::Active,
-            (SyncMode::Trunc(to), FollowerStage::Joined) => self.cut(peer, epoch, to),
-            (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= epoch => self.fetch(peer, epoch, pointer),
-            _ => self.disconnect(peer, "unexpected sync instruction"),
+        match (sync, self.stage) {
+            (SyncMode::Trunc(to), FollowerStage::Joined) if !mutant!(KeepsDivergedTail) => return self.truncate(cx, to),
+            (SyncMode::Diff | SyncMode::Trunc(_), FollowerStage::Joined) => self.stage = FollowerStage::Active,
+            (SyncMode::Snap(pointer), _) if pointer.position.zxid.epoch() <= self.epoch => self.fetch_snapshot(cx, pointer),
+            _ => cx.disconnect(self.source, "unexpected sync instruction"),
         }
+        None
     }
 
-    fn cut(&mut self, peer: u16, epoch: u32, to: LogPosition) {
-        if mutant!(KeepsDivergedTail) {
-            self.following(peer, epoch).expect("checked by the caller").stage = FollowerStage::Active;
-            return;
+    #[must_use]
+    fn truncate(&mut self, cx: &mut ZabContext, to: LogPosition) -> Option<NextRole> {
+        let committed = cx.log.committed().max(cx.watermarks.own_commits(cx.me(), cx.disk.id(), cx.log.durable().zxid));
+        if to.zxid < committed && self.source == self.leader {
+            let conflict = HistoryConflict { shared: to.zxid, committed };
+            tracing::error!("{conflict}");
+            return Some(NextRole::Stopped { leader: self.leader, conflict });
         }
-        let committed = self.log.committed().max(self.watermarks.own_commits(self.me(), self.disk.id(), self.log.durable().zxid));
         if to.zxid < committed {
-            if self.follows(peer) {
-                self.stop_for_conflict(HistoryConflict { shared: to.zxid, committed });
-            }
-            return self.disconnect(peer, "peer asked to truncate committed transactions");
+            cx.disconnect(self.source, HistoryConflict::DISCONNECT_REASON);
+        } else if !cx.log.positions().has(to) {
+            cx.outbox.send(self.source, &PeerMessage::NeedSnapshot { epoch: self.epoch });
+        } else {
+            assert!(cx.is_disk_idle(), "nothing is appended before the logs agree");
+            cx.forget_after(to);
+            cx.outbox.push(ZabEffect::Truncate(to));
+            self.stage = FollowerStage::Active;
         }
-        if !self.log.positions().has(to) {
-            return self.outbox.send(peer, &PeerMessage::NeedSnapshot { epoch });
-        }
-        assert!(self.is_disk_idle(), "nothing is appended before the logs agree");
-        self.forget_after(to);
-        self.outbox.push(ZabEffect::Truncate(to));
-        if let Some(follower) = self.following(peer, epoch) {
-            follower.stage = FollowerStage::Active;
-        }
+        None
     }
 
-    /// Leaves the ensemble until an operator has decided what happens to the writes that only this server has.
-    fn stop_for_conflict(&mut self, conflict: HistoryConflict) {
-        tracing::error!("{conflict}");
-        self.become_looking(true, Cause::HistoryConflict);
-        self.role = ZabRole::Looking(LookingState::retired());
-        self.conflict = Some(conflict);
-    }
+    // ---- the source's snapshot
 
-    /// Returns the committed writes that this server has and the ensemble has lost.
-    pub(crate) fn conflict(&self) -> Option<HistoryConflict> {
-        self.conflict
-    }
-
-    fn fetch(&mut self, peer: u16, epoch: u32, pointer: SnapshotPointer) {
-        if pointer.position.zxid < self.log.committed() {
+    fn fetch_snapshot(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
+        if pointer.position.zxid < cx.log.committed() {
             // Wait for the leader's next snapshot, which will be newer.
-            return self.disconnect(peer, "peer's snapshot is older than the local commit zxid");
+            return cx.disconnect(self.source, "peer's snapshot is older than the local commit zxid");
         }
         if !mutant!(AppendsToReplacedLog) {
             // Queued batches continue the log that the snapshot replaces.
-            self.log.clear_queue();
+            cx.log.clear_queue();
         }
-        let offset = match self.incoming {
+        let offset = match cx.incoming {
             Some((known, offset)) if known == pointer && offset < pointer.bytes => offset,
             _ => 0,
         };
-        self.incoming = Some((pointer, offset));
-        let Some(follower) = self.following(peer, epoch) else { return };
-        follower.stage = FollowerStage::Snapshot(pointer);
-        self.outbox.send(peer, &PeerMessage::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset });
+        cx.incoming = Some((pointer, offset));
+        self.stage = FollowerStage::Snapshot(pointer);
+        self.request_chunk(cx, pointer, offset);
     }
 
-    pub(super) fn snapshot_chunk(&mut self, peer: u16, epoch: u32, zxid: Zxid, offset: u64, bytes: &[u8]) {
-        let now_ms = self.now_ms;
-        let (incoming, storing) = (self.incoming, self.storing);
-        let Some(follower) = self.following(peer, epoch) else { return };
-        follower.heard_ms = now_ms;
-        let FollowerStage::Snapshot(pointer) = follower.stage else { return };
-        if pointer.position.zxid != zxid || incoming != Some((pointer, offset)) || storing || bytes.len() > SNAPSHOT_CHUNK_BYTES {
+    fn request_chunk(&self, cx: &mut ZabContext, pointer: SnapshotPointer, offset: u64) {
+        cx.outbox.send(self.source, &PeerMessage::SnapshotWanted { epoch: self.epoch, zxid: pointer.position.zxid, offset });
+    }
+
+    fn on_chunk(&mut self, cx: &mut ZabContext, zxid: Zxid, offset: u64, bytes: &[u8]) {
+        self.received_ms = cx.now_ms;
+        let FollowerStage::Snapshot(pointer) = self.stage else { return };
+        if pointer.position.zxid != zxid || cx.incoming != Some((pointer, offset)) || cx.storing || bytes.len() > SNAPSHOT_CHUNK_BYTES {
             return;
         }
-        follower.progress_ms = now_ms;
+        self.progress_ms = cx.now_ms;
         let end = offset + bytes.len() as u64;
         if end > pointer.bytes {
-            return self.disconnect(peer, "snapshot is longer than announced");
+            return cx.disconnect(self.source, "snapshot is longer than announced");
         }
-        self.storing = true;
-        self.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
+        cx.storing = true;
+        cx.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
     }
 
-    /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
-    pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
-        self.storing = false;
-        self.send_ack_epoch();
-        if self.incoming.is_none_or(|(known, _)| known != pointer) {
-            return;
-        }
-        self.incoming = Some((pointer, end));
-        if end < pointer.bytes
-            && let ZabRole::Follower(follower) = &self.role
-            && follower.stage == FollowerStage::Snapshot(pointer)
-        {
-            let (source, epoch) = (follower.source, follower.epoch);
-            self.outbox.send(source, &PeerMessage::SnapshotWanted { epoch, zxid: pointer.position.zxid, offset: end });
+    pub fn on_chunk_stored(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer, end: u64) {
+        self.send_ack_epoch(cx);
+        if self.stage == FollowerStage::Snapshot(pointer) && cx.incoming == Some((pointer, end)) && end < pointer.bytes {
+            self.request_chunk(cx, pointer, end);
         }
     }
 
-    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on a new connection.
-    pub fn snapshot_failed(&mut self) {
-        self.incoming = None;
-        self.storing = false;
-        self.send_ack_epoch();
-        if let ZabRole::Follower(follower) = &self.role {
-            self.outbox.push(ZabEffect::Disconnect { peer: follower.source, why: "cannot store the peer's snapshot" });
-        }
+    pub fn on_snapshot_failed(&mut self, cx: &mut ZabContext) {
+        self.send_ack_epoch(cx);
+        cx.outbox.push(ZabEffect::Disconnect { peer: self.source, why: "cannot store the peer's snapshot" });
     }
 
-    /// Reports that the snapshot has durably replaced the log.
-    pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
-        self.now_ms = now_ms;
-        falconer_wire::mark!("peer snapshot installed");
-        assert!(self.storing, "the last chunk was being stored");
-        self.incoming = None;
-        self.storing = false;
-        self.snapshot = Some(pointer);
-        self.log.restart(pointer.position);
-        self.voters.forget_after(Zxid::ZERO);
-        self.watermarks.on_truncate(Zxid::ZERO);
-        if let ZabRole::Follower(follower) = &mut self.role
-            && follower.stage == FollowerStage::Snapshot(pointer)
-        {
-            (follower.stage, follower.progress_ms) = (FollowerStage::Active, now_ms);
-            follower.ack_due = true;
+    pub fn on_snapshot_installed(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
+        if self.stage == FollowerStage::Snapshot(pointer) {
+            (self.stage, self.progress_ms) = (FollowerStage::Active, cx.now_ms);
+            self.request_ack();
         }
-        self.advance_follower();
-        self.send_ack_epoch();
-        self.persist_admission();
+        self.advance_commit(cx);
+        self.send_ack_epoch(cx);
     }
+
+    // ---- batches
 
     /// Handles a batch, a commit or a heartbeat.
-    pub(super) fn on_append(&mut self, peer: u16, epoch: u32, committed: Zxid, round: u64, batch: Option<RawBatch>) {
-        let now_ms = self.now_ms;
-        let Some(follower) = self.following(peer, epoch) else { return };
-        follower.heard_ms = now_ms;
-        follower.leader_commit = follower.leader_commit.max(committed);
+    fn on_append(&mut self, cx: &mut ZabContext, committed: Zxid, round: u64, batch: Option<RawBatch>) {
+        self.received_ms = cx.now_ms;
+        self.leader_commit = self.leader_commit.max(committed);
         // A batch that was overtaken by a heartbeat carries an older round.
-        if follower.round < round || follower.round != round && batch.is_none() {
-            follower.round = round;
-            follower.ack_due = true;
+        if self.round < round || self.round != round && batch.is_none() {
+            (self.round, self.observers.round) = (round, round);
+            self.request_ack();
         }
-        let active = follower.stage == FollowerStage::Active;
-        if let Some(batch) = batch {
-            // A batch that arrives before the logs agree belongs to an earlier sync attempt.
-            if active {
-                follower.progress_ms = now_ms;
-                if let Err(why) = self.enqueue_batch(batch) {
-                    return self.disconnect(peer, why);
-                }
+        // A batch that arrives before the logs agree belongs to an earlier sync attempt.
+        if let Some(batch) = batch.filter(|_| self.stage == FollowerStage::Active) {
+            self.progress_ms = cx.now_ms;
+            if let Err(why) = enqueue_batch(cx, batch) {
+                return cx.disconnect(self.source, why);
             }
         }
-        self.advance_follower();
-    }
-
-    /// Validates a batch and queues it if it continues the log.
-    fn enqueue_batch(&mut self, batch: RawBatch) -> Result<(), &'static str> {
-        let batch = batch.check().map_err(|_| "malformed batch")?;
-        let last = self.log.received();
-        let header = batch.header();
-        let follows = header.first_zxid == last.zxid.next() || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
-        let known = header.epoch <= self.disk.promise().epoch && header.cluster == self.disk.promise().cluster;
-        if header.prev_chain != last.chain || !follows || !known {
-            return Err("batch does not continue the local log");
-        }
-        if batch.mixes_what_stands_alone() {
-            return Err("batch mixes a standalone transaction with others");
-        }
-        if voters::has_invalid_membership(&batch) {
-            return Err("batch contains an invalid membership");
-        }
-        self.log.enqueue(batch, self.now_ms);
-        Ok(())
+        self.advance_commit(cx);
     }
 
     /// Advances the commit zxid to the leader's, as far as our log reaches.
-    pub(super) fn advance_follower(&mut self) {
-        let appended = self.appended().zxid;
-        let ZabRole::Follower(follower) = &mut self.role else { return };
-        if follower.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
+    pub fn advance_commit(&mut self, cx: &mut ZabContext) {
+        if self.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
-        let leader_commit = if mutant!(AppliesUncommitted) { appended } else { follower.leader_commit };
-        self.log.commit(leader_commit);
-        self.voters.settle(self.log.committed());
-        let (epoch, leader) = (follower.epoch, follower.leader);
-        let begins_serving = !follower.serving && self.log.committed().epoch() == epoch;
-        follower.serving |= begins_serving;
-        self.publish();
-        self.replicate_to_all();
-        self.log.release();
-        if begins_serving {
-            self.timeouts.on_leader_established();
-            self.note_role(Cause::FirstRecordCommitted);
-            self.outbox.push(ZabEffect::Change(RoleChange::Follow { epoch, leader }));
+        cx.log.commit(if mutant!(AppliesUncommitted) { cx.log.appended().zxid } else { self.leader_commit });
+        cx.voters.settle(cx.log.committed());
+        cx.publish(false);
+        self.observers.replicate_to_all(cx);
+        cx.log.release();
+        if !self.serving && cx.log.committed().epoch() == self.epoch {
+            self.serving = true;
+            cx.timeouts.on_leader_established();
+            cx.transitions.record(self.status(), self.epoch, Cause::FirstRecordCommitted);
+            cx.outbox.push(ZabEffect::Change(RoleChange::Follow { epoch: self.epoch, leader: self.leader }));
         }
     }
 
-    pub(super) fn flush_follower(&mut self) {
-        self.flush_relay();
-        self.send_ack();
+    /// Schedules an `Ack` for the end of this loop iteration.
+    pub fn request_ack(&mut self) {
+        self.ack_due = true;
     }
 
     /// Sends an `Ack` if one is due.
-    pub(super) fn send_ack(&mut self) {
-        let (durable, appended) = (self.log.durable(), self.appended());
-        let ZabRole::Follower(follower) = &mut self.role else { return };
-        if !std::mem::take(&mut follower.ack_due) || follower.stage == FollowerStage::Promising {
+    fn send_ack(&mut self, cx: &mut ZabContext) {
+        if !std::mem::take(&mut self.ack_due) || self.stage == FollowerStage::Promising {
             return;
         }
-        let durable = if mutant!(AcksUnconfirmed) { appended } else { durable };
-        let upto = if follower.stage == FollowerStage::Active { durable } else { LogPosition::default() };
-        follower.acked_ms = self.now_ms;
-        let (source, epoch, round) = (follower.source, follower.epoch, follower.round);
-        self.outbox.send(source, &PeerMessage::Ack { epoch, upto, round, full: self.full });
+        let durable = if mutant!(AcksUnconfirmed) { cx.log.appended() } else { cx.log.durable() };
+        let upto = if self.stage == FollowerStage::Active { durable } else { LogPosition::default() };
+        self.acked_ms = cx.now_ms;
+        cx.outbox.send(self.source, &PeerMessage::Ack { epoch: self.epoch, upto, round: self.round, full: cx.full });
     }
+}
 
-    /// Returns the last heartbeat round to report to the leader, or 0.
-    pub fn heard_round(&self) -> u64 {
-        match &self.role {
-            ZabRole::Follower(follower) if follower.source == follower.leader => follower.round,
-            ZabRole::Follower(follower) => follower.relay.reported_round,
-            _ => 0,
-        }
+/// Validates a batch and queues it if it continues the log.
+fn enqueue_batch(cx: &mut ZabContext, batch: RawBatch) -> Result<(), &'static str> {
+    let batch = batch.check().map_err(|_| "malformed batch")?;
+    let last = cx.log.received();
+    let header = batch.header();
+    let follows = header.first_zxid == last.zxid.next() || (header.first_zxid.counter() == 0 && header.first_zxid > last.zxid);
+    let known = header.epoch <= cx.disk.promise().epoch && header.cluster == cx.disk.promise().cluster;
+    if header.prev_chain != last.chain || !follows || !known {
+        return Err("batch does not continue the local log");
     }
+    if batch.mixes_what_stands_alone() {
+        return Err("batch mixes a standalone transaction with others");
+    }
+    if voters::has_invalid_membership(&batch) {
+        return Err("batch contains an invalid membership");
+    }
+    cx.log.enqueue(batch, cx.now_ms);
+    Ok(())
 }

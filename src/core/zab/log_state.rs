@@ -32,6 +32,19 @@ impl LogState {
         LogState { positions, durable, committed, published: committed, queue, queued_since_ms: 0, recent, unsynced, unsynced_bytes: 0 }
     }
 
+    pub fn assert_invariants(&self) {
+        let appended = self.appended();
+        assert!(
+            self.published <= self.committed && self.committed <= appended.zxid,
+            "only appended batches commit, and only those are published"
+        );
+        assert!(self.positions.has(self.durable), "the durable position is a batch end");
+        assert_eq!(self.unsynced.back().map_or(self.durable.zxid, |(zxid, ..)| *zxid), appended.zxid, "a batch is durable or unsynced");
+        assert_eq!(self.unsynced_bytes, self.unsynced.iter().map(|(.., bytes)| bytes).sum::<usize>());
+        assert!(self.recent.back().is_none_or(|batch| batch.position() == appended), "the batches in memory are the end of the log");
+        assert!(self.queue.front().is_none_or(|batch| batch.header().prev_chain == appended.chain), "queued batches continue the log");
+    }
+
     pub fn positions(&self) -> &Positions {
         &self.positions
     }

@@ -9,9 +9,13 @@
 //! ```
 //! A single server takes the same path, without messages. Time, disk and network events are inputs; every output is a [`ZabEffect`].
 //! Positions reported to peers are always durable. Batches are opaque, except for membership ([`voters`]) and admission records.
+//!
+//! [`Zab`] passes each input to its current role. A role's handlers borrow the state that all roles share (`context`), and return the next
+//! role if it changes (`role`).
 
 mod bootstrap;
 mod config;
+mod context;
 mod election;
 mod follower;
 mod identity;
@@ -25,10 +29,12 @@ mod outbox;
 pub mod plan;
 pub mod positions;
 mod progress;
+mod queries;
 pub mod quorum;
 mod relay;
 mod repair;
 mod restart;
+mod role;
 mod timeouts;
 mod transitions;
 mod upgrade;
@@ -43,33 +49,22 @@ mod tests;
 use crate::log::repair::{CorruptRange, MissingBatch};
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{AckWatermark, EpochPromise};
-use bootstrap::BootstrapGuard;
 pub use config::{ZabConfig, ZabStartState};
-use election::{CandidateState, EpochLimit, LookingState, PreVoteLease};
+use context::ZabContext;
+use election::{EpochCall, EpochVote, LookingState, PreVoteResponse};
 use falconer_wire::batch::{Batch, LogPosition};
-use falconer_wire::members::{NO_SERVER, decode_optional_id, encode_optional_id};
 use falconer_wire::mutant;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 pub use follower::HistoryConflict;
-use follower::{FollowerStage, FollowerState};
-use identity::DiskIdentity;
-use leader::LeaderState;
 pub use leader::TransferOutcome;
 pub use learners::LearnerStats;
-use liveness::AbandonedLeader;
-use log_state::LogState;
-use message::{EncodedPeerMessage, EpochKind, ForwardResponseCode, PeerMessage};
-use outbox::Outbox;
-use relay::RelayOffers;
+use message::{EncodedPeerMessage, ForwardResponseCode, PeerMessage};
 use repair::LogRepair;
-use restart::RestartGuard;
-use std::collections::BTreeSet;
+use role::{PreVoteDelay, ZabRole};
 use std::sync::Arc;
-use timeouts::Timeouts;
-use transitions::{Cause, Transitions};
-use voters::{VersionedMembership, VoterConfig};
-use watermarks::AckWatermarks;
+use transitions::Cause;
+use voters::VersionedMembership;
 
 /// An action that the driver performs for the state machine.
 pub enum ZabEffect {
@@ -83,7 +78,7 @@ pub enum ZabEffect {
     Truncate(LogPosition),
     /// The batch is committed and shards may apply it. Emitted in order, once per batch.
     Commit(Arc<Batch>),
-    /// Read batches after a position from the log, then call [`Zab::fed`] with the token.
+    /// Read batches after a position from the log, then call `on_batches_read` with the token.
     Feed { after: LogPosition, token: u64 },
     /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
     ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
@@ -114,15 +109,6 @@ pub enum RoleChange {
     Lost,
 }
 
-#[expect(clippy::large_enum_variant, reason = "a server has only one")]
-enum ZabRole {
-    Looking(LookingState),
-    Candidate(CandidateState),
-    Leader(Box<LeaderState>),
-    Follower(FollowerState),
-    Repairing(Box<LogRepair>),
-}
-
 /// The current role, as reported to operators and the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleStatus {
@@ -141,528 +127,405 @@ pub enum RoleStatus {
 
 /// The replication state machine of one server.
 pub struct Zab {
-    config: ZabConfig,
-    voters: VoterConfig,
     role: ZabRole,
-    disk: DiskIdentity,
-    log: LogState,
-    outbox: Outbox,
-    watermarks: AckWatermarks,
-    bootstrap: BootstrapGuard,
-    restart: RestartGuard,
-    /// Bounds the epochs that peers may claim.
-    epoch_limit: EpochLimit,
-    relays: RelayOffers,
-    timeouts: Timeouts,
-    transitions: Transitions,
-    abandoned: Option<AbandonedLeader>,
-    /// The start of the last loop iteration, and the last heartbeat sent in place of one.
-    iteration_ms: u64,
-    kept_alive_ms: u64,
-    /// The earliest time for announcing a large request again.
-    next_large_request_ms: u64,
-    /// The start of the last promise write.
-    promising_since_ms: u64,
-    /// Set once the leader turns out to lack committed writes of this server, which then takes no further part.
-    conflict: Option<HistoryConflict>,
-    /// This server is shutting down and ignores its peers.
-    has_left: bool,
-    snapshot: Option<SnapshotPointer>,
-    /// A partly received snapshot and the next offset.
-    incoming: Option<(SnapshotPointer, u64)>,
-    /// A snapshot chunk is being written, or the snapshot is replacing the log. The log must not be reported to peers meanwhile.
-    storing: bool,
-    /// The local disk is full.
-    full: bool,
-    lease: Option<PreVoteLease>,
-    /// Peers whose repair request is being served.
-    finding_for: BTreeSet<u16>,
-    /// The last epoch whose leader announced that it stepped down.
-    ended: u32,
-    rng: u64,
-    /// The next log read token. Unique across epochs, so that stale reads are ignored.
-    next_token: u64,
-    now_ms: u64,
+    cx: ZabContext,
 }
 
 impl Zab {
-    pub fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> Zab {
-        let last = start.positions.last();
-        assert!(last.zxid.epoch() <= start.promise.epoch, "the log's epoch must not exceed the promised epoch");
-        let disk = DiskIdentity::new(&start);
-        let role = match start.hole {
-            Some(hole) => ZabRole::Repairing(Box::new(LogRepair::new(hole, now_ms))),
+    pub fn new(config: ZabConfig, mut start: ZabStartState, now_ms: u64) -> Zab {
+        let role = match start.hole.take() {
+            Some(range) => ZabRole::Repairing(Box::new(LogRepair::new(range, now_ms))),
             None => ZabRole::Looking(LookingState::new(now_ms)),
         };
-        let mut voters = VoterConfig::new(VersionedMembership { since: config.ensemble_since, ensemble: config.ensemble.clone() });
-        let mut watermarks = AckWatermarks::new(&start.seen, now_ms + config.remember_every_ms);
-        watermarks.forget_standalone(config.server, disk.id());
-        for batch in &start.pending {
-            voters.took(batch);
-            watermarks.on_append(batch);
-        }
-        let mut restart = RestartGuard::new(config.rollback_protection && last.zxid > Zxid::ZERO);
-        restart.check_overlap(&voters, config.server);
-        let mut zab = Zab {
-            role,
-            voters,
-            disk,
-            log: LogState::new(start.positions, start.committed, start.pending),
-            outbox: Outbox::default(),
-            watermarks,
-            bootstrap: BootstrapGuard::new(config.server, start.promise, last.zxid),
-            restart,
-            epoch_limit: EpochLimit { from: start.promise.epoch, since_ms: now_ms },
-            relays: RelayOffers::default(),
-            timeouts: Timeouts::new(&config),
-            transitions: Transitions::default(),
-            abandoned: None,
-            iteration_ms: now_ms,
-            kept_alive_ms: now_ms,
-            next_large_request_ms: 0,
-            promising_since_ms: now_ms,
-            conflict: None,
-            has_left: false,
-            snapshot: start.snapshot,
-            incoming: None,
-            storing: false,
-            full: false,
-            lease: None,
-            finding_for: BTreeSet::new(),
-            ended: 0,
-            rng: config.seed,
-            next_token: 0,
-            now_ms,
-            config,
-        };
-        zab.note_role(Cause::Started);
-        zab
-    }
-
-    // ---- accessors
-
-    pub fn server(&self) -> u16 {
-        self.config.server
-    }
-
-    /// Returns the cluster id. It changes at most once, while the log is empty.
-    pub fn cluster(&self) -> u128 {
-        self.disk.promise().cluster
-    }
-
-    pub fn committed(&self) -> Zxid {
-        self.log.committed()
-    }
-
-    /// Returns the position of the last appended batch, which may not be durable yet.
-    pub fn appended(&self) -> LogPosition {
-        self.log.positions().last()
-    }
-
-    pub fn role_status(&self) -> RoleStatus {
-        match &self.role {
-            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => RoleStatus::Looking,
-            ZabRole::Leader(leader) => RoleStatus::Leading { epoch: leader.epoch, established: leader.established },
-            ZabRole::Follower(follower) => RoleStatus::Following { leader: follower.leader, serving: follower.serving },
-        }
-    }
-
-    /// Whether a batch in the log ends at `position`, with the same zxid and chain hash.
-    pub fn has(&self, position: LogPosition) -> bool {
-        self.log.positions().has(position)
-    }
-
-    /// Returns the last membership record appended since the start, committed or not.
-    pub(crate) fn logged_members(&self) -> Option<&falconer_wire::members::Members> {
-        self.voters.logged.as_ref()
-    }
-
-    pub fn is_alone(&self) -> bool {
-        self.voters.is_alone()
-    }
-
-    /// Returns the current leader's epoch, or else the last promised one.
-    pub fn epoch(&self) -> u32 {
-        match &self.role {
-            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => self.disk.promise().epoch,
-            ZabRole::Leader(leader) => leader.epoch,
-            ZabRole::Follower(follower) => follower.epoch,
-        }
+        let mut cx = ZabContext::new(config, start, now_ms);
+        cx.transitions.record(RoleStatus::Looking, cx.disk.promise().epoch, Cause::Started);
+        Zab { role, cx }
     }
 
     pub fn next_effect(&mut self) -> Option<ZabEffect> {
-        self.outbox.pop()
+        self.cx.outbox.pop()
     }
 
-    /// Returns the time by which [`Zab::tick`] must be called.
-    pub fn deadline_ms(&self) -> u64 {
-        match &self.role {
-            ZabRole::Looking(looking) if self.may_pre_vote() => looking.fire_ms,
-            // The pre-vote waits for the pending disk write.
-            ZabRole::Looking(looking) => looking.fire_ms.max(self.now_ms + self.config.heartbeat_ms),
-            ZabRole::Candidate(candidate) => candidate.next_ms.min(candidate.until_ms),
-            ZabRole::Leader(_) if self.disk_lags() => self.now_ms,
-            ZabRole::Leader(leader) => leader.next_beat_ms,
-            ZabRole::Follower(follower) if follower.source == NO_SERVER => follower.relay.wait_until_ms,
-            ZabRole::Follower(_) => self.source_deadline_ms(),
-            ZabRole::Repairing(repair) => repair.next_ms,
+    /// Panics if the state is inconsistent. Holds between any two calls.
+    pub(crate) fn assert_invariants(&self) {
+        self.cx.assert_invariants();
+        self.role.assert_invariants(&self.cx);
+    }
+
+    // ---- time
+
+    /// Starts a loop iteration. Call before passing in messages.
+    pub(crate) fn begin_iteration(&mut self, now_ms: u64) {
+        let Some(stall) = self.cx.activity.begin_iteration(&self.cx.config, now_ms) else { return };
+        match &mut self.role {
+            ZabRole::Follower(follower) => follower.on_own_stall(stall),
+            ZabRole::Leader(leader) => leader.on_own_stall(stall),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
     }
-
-    // ---- inputs: time, links, messages
 
     pub fn tick(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
-        self.start_bootstrap_delay();
-        self.persist_watermarks_if_due();
-        match &self.role {
-            ZabRole::Looking(_) => self.looking_tick(),
-            ZabRole::Candidate(_) => self.candidate_tick(),
-            ZabRole::Leader(_) => self.leader_tick(),
-            ZabRole::Follower(_) => self.follower_tick(),
-            ZabRole::Repairing(_) => self.repair_tick(),
+        let cx = self.cx.at(now_ms);
+        cx.bootstrap.on_tick(now_ms);
+        if cx.watermarks.is_persist_due(now_ms) {
+            cx.persist_watermarks(self.role.is_leader());
+        }
+        let next = match &mut self.role {
+            ZabRole::Looking(looking) => looking.tick(cx),
+            ZabRole::Candidate(candidate) => candidate.tick(cx),
+            ZabRole::Leader(leader) => leader.tick(cx),
+            ZabRole::Follower(follower) => follower.tick(cx),
+            ZabRole::Repairing(repair) => return repair.tick(cx),
+        };
+        self.role.change(cx, next);
+    }
+
+    /// Ends a loop iteration: sends new commits, and a heartbeat if one is due or a barrier needs it.
+    pub fn flush(&mut self, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        match &mut self.role {
+            ZabRole::Leader(leader) => leader.flush(cx),
+            ZabRole::Follower(follower) => follower.flush(cx),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
     }
+
+    /// Tells the peers that this server is alive, in place of a loop iteration that has to wait for a background thread. Stops after
+    /// `syncLimit`, so that a server that hangs is replaced. A leader whose disk lags steps down, as it would in the iteration.
+    pub(crate) fn keep_alive(&mut self, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        let next = self.role.leader().filter(|_| !mutant!(BusyLeaderIgnoresDisk)).and_then(|leader| leader.check_disk_lag(cx));
+        if next.is_some() {
+            return self.role.change(cx, next);
+        }
+        if cx.activity.take_keep_alive(&cx.config, now_ms) {
+            match &mut self.role {
+                ZabRole::Leader(leader) => leader.learners.send_commits(cx, true),
+                ZabRole::Follower(follower) => follower.keep_alive(cx),
+                ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
+            }
+        }
+    }
+
+    // ---- links and messages
 
     /// Reports a fresh two-way connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
-        self.now_ms = now_ms;
-        if self.has_left {
+        let cx = self.cx.at(now_ms);
+        if cx.has_left {
             return;
         }
-        self.outbox.on_peer_up(peer, version);
-        self.disconnect_outdated_peers();
-        self.report_own_rollback(|to| to == peer);
-        match &self.role {
-            ZabRole::Leader(_) => self.invite(peer),
-            ZabRole::Candidate(_) => self.call(peer),
-            ZabRole::Looking(_) => self.send_pre_vote(peer),
-            ZabRole::Repairing(_) => self.send_repair_request(),
-            ZabRole::Follower(_) => self.send_relay_offer(peer),
+        cx.outbox.on_peer_up(peer, version);
+        cx.disconnect_outdated_peers();
+        if self.role.repair().is_none() {
+            cx.report_own_rollback(|to| to == peer);
+        }
+        match &mut self.role {
+            ZabRole::Leader(leader) => leader.invite(cx, peer),
+            ZabRole::Candidate(candidate) => candidate.request_vote(cx, peer),
+            ZabRole::Looking(looking) => looking.send_pre_vote(cx, peer),
+            ZabRole::Repairing(repair) => repair.send_repair_request(cx),
+            ZabRole::Follower(follower) => follower.send_relay_offer(cx, peer),
         }
     }
 
     /// Reports that the connection to `peer` and any messages in flight on it are lost.
     pub fn peer_down(&mut self, peer: u16, now_ms: u64) {
-        self.now_ms = now_ms;
-        self.outbox.on_peer_down(peer);
-        self.forget_learner(peer);
-        self.relays.forget(peer);
-        self.timeouts.on_peer_down(peer);
-        self.lease.take_if(|lease| lease.holder() == peer);
-        match &self.role {
-            ZabRole::Follower(follower) if follower.leader == peer => self.become_looking(true, Cause::LeaderLinkClosed(peer)),
-            ZabRole::Follower(_) => self.reconsider_source(),
-            ZabRole::Repairing(_) => self.send_repair_request(),
-            _ => {}
+        let cx = self.cx.at(now_ms);
+        cx.on_peer_down(peer);
+        match &mut self.role {
+            ZabRole::Leader(leader) => leader.learners.remove(peer),
+            ZabRole::Follower(follower) => {
+                let next = follower.on_peer_down(cx, peer);
+                self.role.change(cx, next);
+            }
+            ZabRole::Repairing(repair) => repair.send_repair_request(cx),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) => {}
+        }
+    }
+
+    /// Reports that part of a message from `peer` has arrived.
+    pub(crate) fn on_partial_message(&mut self, peer: u16, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        match &mut self.role {
+            ZabRole::Follower(follower) => follower.on_partial_message(cx, peer),
+            ZabRole::Leader(leader) => leader.on_sign_of_life(cx, peer),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
     }
 
     /// Handles a message from `peer`. Returns it if it is for the sequencer: a valid forwarded request, or a response or session touch of
     /// the right epoch.
     pub fn receive<'a>(&mut self, peer: u16, message: PeerMessage<'a>, now_ms: u64) -> Option<PeerMessage<'a>> {
-        self.now_ms = now_ms;
-        if self.has_left || self.conflict.is_some() {
+        let (role, cx) = (&mut self.role, self.cx.at(now_ms));
+        if cx.has_left || cx.conflict.is_some() {
             return None;
         }
-        if !self.epoch_limit.allows(message.epoch_claimed(), now_ms, self.config.heartbeat_ms) {
-            self.disconnect(peer, "peer claims an implausibly high epoch");
+        if !cx.epoch_limit.allows(message.epoch_claimed(), now_ms, cx.config.heartbeat_ms) {
+            cx.disconnect(peer, "peer claims an implausibly high epoch");
             return None;
         }
-        if let PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } | PeerMessage::NewEpoch { last, .. } = message {
-            self.note_history(peer, last);
-            let is_leader = matches!(message, PeerMessage::NewEpoch { term: EpochKind::Established, epoch, members, .. }
-                if epoch >= self.disk.promise().epoch && self.may_lead(peer, members));
-            if is_leader || self.voters.is_voter(peer) {
-                // A voter whose log holds its own removal never leads, so no candidate could catch up with the end of that log.
-                let known = self.voters.version();
-                let was_removed = known > Zxid::ZERO && matches!(message, PeerMessage::PreVote { members: Zxid::ZERO, .. });
-                self.restart.on_report(peer, if was_removed { last.zxid.min(known) } else { last.zxid }, is_leader);
-                self.restart.check_overlap(&self.voters, self.config.server);
-            }
-        }
-        self.on_whole_message(peer, &message);
+        cx.note_reported_log(peer, &message);
+        role.note_sign_of_life(cx, peer, &message);
         match message {
-            PeerMessage::Lacks(missing) => self.on_repair_request(peer, missing),
-            PeerMessage::Lends(missing, batch) => self.on_repair_response(peer, missing, batch),
+            PeerMessage::Lacks(missing) => cx.on_repair_request(peer, missing),
             // A server under repair behaves as if it were down.
-            message if matches!(self.role, ZabRole::Repairing(_)) && !mutant!(DamagedLogVotes) => {
-                self.on_message_during_repair(peer, &message)
-            }
+            message if role.repair().is_some() && !mutant!(DamagedLogVotes) => role.on_message(cx, peer, message),
             PeerMessage::PreVote { round, last, members, ended } => {
-                self.on_epoch_ended(peer, ended);
-                self.on_pre_vote(peer, round, last, members);
+                role.change(cx, role.follower().and_then(|follower| follower.on_epoch_ended(cx, peer, ended)));
+                role.on_pre_vote(cx, peer, round, last, members);
             }
-            PeerMessage::PreVoteReply { round, granted, member, founds, cluster, promised, last } => {
-                let reply = election::PreVoteResponse { granted, member, founds, cluster, promised, last };
-                self.pre_vote_reply(peer, round, reply);
+            PeerMessage::PreVoteReply { round, granted, member, founds: bootstraps, cluster, promised, last } => {
+                role.on_pre_vote_response(cx, peer, round, PreVoteResponse { granted, member, bootstraps, cluster, promised, last });
             }
             PeerMessage::NewEpoch { epoch, term, cluster, last, members, version } => {
-                self.on_new_epoch(peer, election::EpochCall { epoch, term, cluster, last, members, version });
+                role.on_new_epoch(cx, peer, EpochCall { epoch, term, cluster, last, members, version });
             }
-            PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation, table, .. } => {
-                self.on_vote_granted(peer, epoch, election::EpochVote { attempt, member, incarnation, table });
+            PeerMessage::AckEpoch { epoch, attempt, granted: true, member, incarnation: disk_id, table, .. } => {
+                role.on_vote_granted(cx, peer, epoch, EpochVote { attempt, member, disk_id, table });
             }
-            PeerMessage::AckEpoch { epoch, granted: false, promised, .. } => self.on_vote_rejected(peer, epoch, promised),
-            PeerMessage::SyncStart { epoch, attempt, sync } => self.sync_start(peer, epoch, attempt, sync),
-            PeerMessage::NeedSnapshot { epoch } => self.need_snapshot(peer, epoch),
-            PeerMessage::SnapshotWanted { epoch, zxid, offset } => self.snapshot_wanted(peer, epoch, zxid, offset),
-            PeerMessage::SnapshotChunk { epoch, zxid, offset, bytes } => self.snapshot_chunk(peer, epoch, zxid, offset, bytes),
-            PeerMessage::Append { epoch, committed, round, batch } => self.on_append(peer, epoch, committed, round, batch),
-            PeerMessage::Ack { epoch, upto, round, full } => self.on_ack(peer, epoch, upto, round, full),
-            PeerMessage::Counts { epoch } => self.on_peer_admitted(peer, epoch),
-            PeerMessage::Feeds { epoch, on } => self.on_relay_offer(peer, epoch, on),
-            PeerMessage::FedBy { epoch, source, member, incarnation } => self.on_observer_relayed(peer, epoch, source, member, incarnation),
-            PeerMessage::Seen { disks } => self.on_watermarks(peer, &disks),
-            PeerMessage::StepDown { heir: successor } if self.follows(peer) => self.on_step_down(decode_optional_id(successor)),
-            PeerMessage::StepDown { .. } => {}
-            PeerMessage::Touch { epoch, .. } => return self.leads(epoch).then_some(message),
-            PeerMessage::Forward { epoch, .. } => return self.has_led_since(epoch).then_some(message),
-            PeerMessage::Answer { .. } => return self.follows(peer).then_some(message),
+            PeerMessage::Feeds { epoch, on } => {
+                cx.relays.on_offer(peer, epoch, on);
+                role.on_message(cx, peer, message);
+            }
+            PeerMessage::Seen { disks } => {
+                cx.on_watermarks(peer, &disks, role.status(), role.follower().is_some_and(|follower| follower.is_dispensable()));
+            }
+            PeerMessage::Touch { epoch, .. } => return role.leader().is_some_and(|leader| leader.epoch == epoch).then_some(message),
+            PeerMessage::Forward { epoch, .. } => return role.has_led_since(epoch).then_some(message),
+            PeerMessage::Answer { .. } => return role.follows(peer).then_some(message),
+            message => role.on_message(cx, peer, message),
         }
         None
     }
 
-    // ---- inputs: the log
+    /// Makes every server allow for the pauses that a large request causes.
+    pub(crate) fn announce_large_request(&mut self, now_ms: u64) {
+        self.cx.announce_large_request(now_ms);
+    }
+
+    pub(crate) fn on_large_request(&mut self, now_ms: u64) {
+        self.cx.timeouts.expect_pauses(now_ms);
+    }
+
+    // ---- the log
 
     /// Takes the next received batch off the queue. Call when the log is ready to append one.
     pub fn next_batch(&mut self) -> Option<Batch> {
-        self.log.dequeue(self.now_ms)
-    }
-
-    /// Returns the frame length of the batch that [`Zab::next_batch`] would return.
-    pub fn next_frame_bytes(&self) -> Option<usize> {
-        self.log.next_queued().map(|batch| batch.frame().len())
-    }
-
-    /// Returns how long a follower has been waiting for its disk to accept a batch or a promise, because it hangs or is out of space.
-    pub fn log_stalls_ms(&self) -> u64 {
-        match &self.role {
-            ZabRole::Follower(follower) if follower.stage == FollowerStage::Promising => self.now_ms.saturating_sub(follower.asked_ms),
-            _ => self.log.stalled_ms(self.now_ms),
-        }
+        self.cx.log.dequeue(self.cx.now_ms)
     }
 
     /// Reports whether the local disk is full.
     pub fn set_full(&mut self, full: bool) {
-        if std::mem::replace(&mut self.full, full) != full
-            && let ZabRole::Follower(follower) = &mut self.role
+        if std::mem::replace(&mut self.cx.full, full) != full
+            && let Some(follower) = self.role.follower_mut()
         {
-            follower.ack_due = true;
+            follower.request_ack();
         }
     }
 
     /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal may reach the log later, in the same
     /// order: it is replicated at once, so a slow leader disk does not delay followers.
     pub fn log_took(&mut self, batch: Arc<Batch>) {
-        self.voters.took(&batch);
-        self.watermarks.on_append(&batch);
-        self.log.append(batch, self.now_ms);
-        match &self.role {
-            ZabRole::Leader(_) => self.replicate_to_all(),
-            ZabRole::Follower(_) => self.advance_follower(),
-            _ => {}
+        let cx = &mut self.cx;
+        cx.voters.on_append(&batch);
+        cx.watermarks.on_append(&batch);
+        cx.log.append(batch, cx.now_ms);
+        match &mut self.role {
+            ZabRole::Leader(leader) => leader.learners.replicate_to_all(cx),
+            ZabRole::Follower(follower) => follower.advance_commit(cx),
+            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
         }
     }
 
     /// Discards uncommitted proposals from `first_zxid` on, which had not reached the log when leadership was lost.
     pub fn forget_from(&mut self, first_zxid: Zxid) {
-        let to = self.log.positions().before(first_zxid);
-        assert!(to.zxid >= self.log.durable().zxid, "durable batches must not be discarded");
-        self.forget_after(to);
-        self.send_ack_epoch();
-    }
-
-    /// Discards the in-memory state of batches after `to`.
-    fn forget_after(&mut self, to: LogPosition) {
-        self.log.truncate(to);
-        self.voters.forget_after(to.zxid);
-        self.watermarks.on_truncate(to.zxid);
+        let to = self.cx.log.positions().before(first_zxid);
+        assert!(to.zxid >= self.cx.log.durable().zxid, "durable batches must not be discarded");
+        self.cx.forget_after(to);
+        if let Some(follower) = self.role.follower_mut() {
+            follower.send_ack_epoch(&mut self.cx);
+        }
     }
 
     /// Reports that the log is durable up to `position`.
     pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
-        self.now_ms = now_ms;
-        if let Some(since_ms) = self.log.unsynced().0 {
-            self.timeouts.on_disk_write(now_ms.saturating_sub(since_ms));
+        let cx = self.cx.at(now_ms);
+        if let Some(since_ms) = cx.log.unsynced().0 {
+            cx.timeouts.on_disk_write(now_ms.saturating_sub(since_ms));
         }
-        self.log.on_durable(position);
-        match &mut self.role {
-            ZabRole::Leader(_) => self.advance_commit(),
-            ZabRole::Follower(follower) => {
-                follower.ack_due = true;
-                self.send_ack_epoch();
-            }
-            ZabRole::Candidate(_) => self.send_vote_requests(),
-            ZabRole::Looking(_) => self.looking_tick(),
-            ZabRole::Repairing(_) => {}
-        }
-        self.log.release();
-        self.persist_admission();
+        cx.log.on_durable(position);
+        self.role.on_log_durable(cx);
+        cx.log.release();
+        cx.persist_admission();
     }
 
     /// Completes [`ZabEffect::Promise`].
     pub fn promised_durably(&mut self, promise: EpochPromise, now_ms: u64) {
-        self.now_ms = now_ms;
-        self.timeouts.on_disk_write(now_ms.saturating_sub(self.promising_since_ms));
-        let before = self.disk.complete_promise(promise);
-        if promise.version > before.version {
-            self.disconnect_outdated_peers();
-        }
-        if promise.member && !before.member {
-            self.send_admitted();
-        }
-        match &self.role {
-            ZabRole::Candidate(candidate) if candidate.epoch == promise.epoch => self.send_vote_requests(),
-            ZabRole::Follower(_) => self.send_ack_epoch(),
-            ZabRole::Looking(_) => self.looking_tick(),
-            _ => {}
-        }
-        self.persist_admission();
+        let cx = self.cx.at(now_ms);
+        let before = cx.complete_promise(promise);
+        self.role.on_promise_durable(cx, promise.member && !before.member);
+        cx.persist_admission();
     }
 
     /// Reports a new local snapshot or the removal of old log segments.
     pub fn log_kept(&mut self, base: LogPosition, snapshot: Option<SnapshotPointer>) {
-        if (base, snapshot) == (self.log.positions().base(), self.snapshot) {
-            return;
-        }
-        self.log.trim(base);
-        self.snapshot = snapshot;
+        self.cx.log.trim(base);
+        self.cx.snapshot = snapshot;
     }
 
-    // ---- shared steps
-
-    fn me(&self) -> u16 {
-        self.config.server
+    /// Persists the watermarks if they have changed. A sole server persists only its own, by which startup detects an old copy of the log.
+    pub fn remember_disks(&mut self) {
+        self.cx.persist_watermarks(self.role.is_leader());
     }
 
-    /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does not cover a promise in flight.
-    fn is_disk_idle(&self) -> bool {
-        self.log.is_idle() && !self.storing
-    }
+    // ---- completions of background work
 
-    fn leads(&self, epoch: u32) -> bool {
-        matches!(&self.role, ZabRole::Leader(leader) if leader.epoch == epoch)
-    }
-
-    /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
-    /// have been overtaken by a later one.
-    fn has_led_since(&self, epoch: u32) -> bool {
-        match &self.role {
-            ZabRole::Leader(leader) if mutant!(ForgetsForwardedOnRenewal) => leader.epoch == epoch,
-            ZabRole::Leader(leader) => (leader.first..=leader.epoch).contains(&epoch),
-            ZabRole::Candidate(CandidateState { renews: Some(first), epoch: next, .. }) => (*first..*next).contains(&epoch),
-            ZabRole::Looking(_) | ZabRole::Follower(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => false,
+    /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
+    #[doc(hidden)]
+    pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        if let Some(learners) = self.role.learners_mut() {
+            learners.on_batches_read(cx, token, batches);
         }
     }
 
-    fn follows(&self, peer: u16) -> bool {
-        matches!(&self.role, ZabRole::Follower(follower) if follower.leader == peer)
-    }
-
-    /// Disconnects `peer` after a protocol error, and avoids it as a relay for a while.
-    fn disconnect(&mut self, peer: u16, why: &'static str) {
-        self.avoid_relay(peer);
-        self.outbox.push(ZabEffect::Disconnect { peer, why });
-    }
-
-    fn start_promise(&mut self, promise: EpochPromise) {
-        self.promising_since_ms = self.now_ms;
-        self.disk.start_promise(promise);
-        self.outbox.push(ZabEffect::Promise(promise));
-    }
-
-    /// Returns a pseudo-random number in `0..n`.
-    fn random_below(&mut self, n: u64) -> u64 {
-        self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        (mixed ^ (mixed >> 31)) % n.max(1)
-    }
-
-    /// Emits the appended batches that are committed.
-    fn publish(&mut self) {
-        self.commit_admissions();
-        while let Some(batch) = self.log.publish() {
-            self.outbox.push(ZabEffect::Commit(batch));
+    /// Completes [`ZabEffect::ReadSnapshot`]. `bytes` is `None` if the file is gone.
+    pub fn snapshot_read(&mut self, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
+        if let Some(learners) = self.role.learners_mut() {
+            learners.on_chunk_read(&mut self.cx, peer, pointer, offset, bytes);
         }
     }
 
-    /// Enters the looking state. `at_once` means that peers have lost the leader too, so servers campaign in priority order instead of
-    /// after a random delay. A server with a full disk waits an extra election timeout, so that the others go first.
-    fn become_looking(&mut self, at_once: bool, cause: Cause) {
-        let (timeout_ms, successor) = (self.timeouts.response_ms(self.now_ms), self.best_successor());
-        let yields_ms = if self.full { timeout_ms } else { 0 };
-        let turn_ms = match at_once {
-            true if let Some(successor) = successor => self.timeouts.pre_vote_lease_ms(successor, self.now_ms),
-            true => self.campaign_delay_ms(),
-            false => self.random_below(timeout_ms),
-        };
-        let looking = ZabRole::Looking(LookingState::new(self.now_ms + yields_ms + turn_ms));
-        self.withdraw_relay_offer();
-        let old = std::mem::replace(&mut self.role, looking);
-        self.note_role(cause);
-        self.log.clear_queue();
-        if let ZabRole::Leader(leader) = &old {
-            self.ended = leader.epoch;
+    /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
+    pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
+        self.cx.storing = false;
+        if let Some((_, offset)) = self.cx.incoming.as_mut().filter(|(known, _)| *known == pointer) {
+            *offset = end;
         }
-        match old {
-            // Include followers that have not seen the last renewal yet.
-            ZabRole::Leader(_) | ZabRole::Candidate(CandidateState { renews: Some(_), .. }) => {
-                self.outbox.broadcast(&PeerMessage::StepDown { heir: encode_optional_id(successor) }, |_| true);
-                self.outbox.push(ZabEffect::Change(RoleChange::Lost));
-            }
-            ZabRole::Follower(_) => {
-                self.transitions.has_leader_failed = cause.is_leader_failure();
-                self.outbox.push(ZabEffect::Change(RoleChange::Lost));
-            }
-            ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => {}
+        if let Some(follower) = self.role.follower_mut() {
+            follower.on_chunk_stored(&mut self.cx, pointer, end);
         }
     }
 
-    // ---- for the sequencer
+    /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on a new connection.
+    pub fn snapshot_failed(&mut self) {
+        (self.cx.incoming, self.cx.storing) = (None, false);
+        if let Some(follower) = self.role.follower_mut() {
+            follower.on_snapshot_failed(&mut self.cx);
+        }
+    }
+
+    /// Reports that the snapshot has durably replaced the log.
+    pub fn installed(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        cx.on_snapshot_installed(pointer);
+        if let Some(follower) = self.role.follower_mut() {
+            follower.on_snapshot_installed(cx, pointer);
+        }
+        cx.persist_admission();
+    }
+
+    /// Completes [`ZabEffect::Find`].
+    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
+        self.cx.send_repair_response(peer, missing, batch);
+    }
+
+    // ---- membership
+
+    /// Returns the server id and disk id of a caught-up learner that needs an `Admit` record, once per sync attempt. Observers are admitted
+    /// too, so that they count as soon as they are promoted.
+    pub fn next_admission(&mut self) -> Option<(u16, u128)> {
+        self.role.leader_mut()?.next_admission()
+    }
+
+    /// Notes that a committed record has admitted this server's disk.
+    pub fn admitted(&mut self) {
+        self.cx.on_admitted();
+    }
+
+    /// Takes the admissions that recovery replayed from the log. A crash may have kept them out of the superblock.
+    pub(crate) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>) {
+        self.cx.watermarks.restore_admissions(admissions, self.cx.now_ms);
+    }
+
+    /// Adopts the membership from the leader's snapshot.
+    pub fn take_list(&mut self, list: VersionedMembership) {
+        self.cx.voters.replace(list);
+    }
+
+    // ---- leadership
+
+    /// Starts a leadership check. Once [`Zab::confirmed`] reaches the returned round, this server was still the leader at some time after
+    /// this call.
+    pub fn barrier(&mut self) -> u64 {
+        self.role.leader_mut().expect("only a leader starts a leadership check").barrier()
+    }
+
+    /// Requests an epoch renewal, because the zxid counter is nearly exhausted or a newer protocol version is available.
+    pub fn renew_soon(&mut self) {
+        if let Some(leader) = self.role.leader_mut() {
+            leader.request_epoch_after(leader.epoch);
+        }
+    }
+
+    pub fn renew(&mut self, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        self.role.change(cx, self.role.leader().and_then(|leader| leader.renew(cx)));
+    }
+
+    /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up in time.
+    pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
+        self.role.leader_mut().map_or(TransferOutcome::Unable, |leader| leader.transfer_to(&self.cx, server))
+    }
+
+    /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.
+    pub fn transfer_before_shutdown(&mut self) -> bool {
+        self.role.leader_mut().is_some_and(|leader| leader.transfer_to_best(&self.cx))
+    }
+
+    /// Steps down if the successors have the whole log, which starts an election at once.
+    pub fn yield_to_others(&mut self, now_ms: u64) {
+        let cx = self.cx.at(now_ms);
+        self.role.change(cx, self.role.leader().and_then(|leader| leader.complete_transfer(cx)));
+    }
+
+    /// Returns whether the latest `RoleChange::Lost` was due to a failure of another server that was leading. Call once per such change.
+    pub(crate) fn take_leader_failure(&mut self) -> bool {
+        std::mem::take(&mut self.cx.transitions.has_leader_failed)
+    }
 
     /// Stops taking part in elections and replication before shutdown. On a leader, everything must be committed; its followers start an
     /// election at once.
     pub fn leave(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
-        self.remember_disks();
-        if !self.is_alone() {
-            self.become_looking(true, Cause::Stopping);
-            self.role = ZabRole::Looking(LookingState::retired());
+        let cx = self.cx.at(now_ms);
+        cx.persist_watermarks(self.role.is_leader());
+        if !cx.voters.is_alone() {
+            self.role.become_looking(cx, PreVoteDelay::Forever, Cause::Stopping);
         }
-        self.has_left = true;
+        cx.has_left = true;
     }
 
-    /// Whether [`Zab::leave`] has been called.
-    pub fn has_left(&self) -> bool {
-        self.has_left
-    }
+    // ---- the sequencer's messages
 
     /// Forwards a request to the leader.
     pub fn forward(&mut self, boot: u32, shard: u16, submit: &[u8]) {
-        let ZabRole::Follower(follower) = &self.role else { unreachable!("only a follower forwards") };
-        let (leader, epoch) = (follower.leader, follower.epoch);
-        self.outbox.send(leader, &PeerMessage::Forward { epoch, boot, shard, submit });
+        let follower = self.role.follower().expect("only a follower forwards");
+        self.cx.outbox.send(follower.leader, &PeerMessage::Forward { epoch: follower.epoch, boot, shard, submit });
     }
 
     /// Builds the response to a forwarded request, also during an epoch renewal, because followers do not retry. Send it before any queued
     /// effects, which may announce a commit that must follow it.
     pub fn answer(&self, origin: &Origin, after: Zxid, code: ForwardResponseCode) -> Option<EncodedPeerMessage> {
-        let epoch = match &self.role {
-            ZabRole::Leader(leader) => leader.epoch,
-            ZabRole::Candidate(CandidateState { renews: Some(_), epoch, .. }) => *epoch,
-            ZabRole::Looking(_) | ZabRole::Follower(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => return None,
-        };
         let Origin { conn, sequence, boot, server, shard } = *origin;
-        let message = PeerMessage::Answer { epoch, boot, shard, conn, sequence, after, code };
-        self.outbox.is_up(server).then(|| EncodedPeerMessage::new(&message))
+        let message = PeerMessage::Answer { epoch: self.role.led_epoch()?, boot, shard, conn, sequence, after, code };
+        self.cx.outbox.is_up(server).then(|| EncodedPeerMessage::new(&message))
     }
 
     /// Reports active sessions to the leader, and that all sockets were drained after heartbeat `round`.
     pub fn touch(&mut self, round: u64, sessions: Vec<i64>) {
-        if let ZabRole::Follower(follower) = &self.role {
-            let (leader, epoch) = (follower.leader, follower.epoch);
-            self.outbox.send(leader, &PeerMessage::Touch { epoch, round, sessions });
+        if let Some(follower) = self.role.follower() {
+            self.cx.outbox.send(follower.leader, &PeerMessage::Touch { epoch: follower.epoch, round, sessions });
         }
     }
 }

@@ -4,8 +4,9 @@
 //! The lost batches may have been acknowledged as part of a quorum. Repair is therefore abandoned only if no peer can supply them and the
 //! others have a leader, which holds everything committed. The server then rejoins as if with a new disk. There is no timeout.
 
+use super::ZabEffect;
+use super::context::ZabContext;
 use super::message::{EncodedPeerMessage, EpochKind, PeerMessage};
-use super::{Zab, ZabEffect, ZabRole};
 use crate::log::repair::{CorruptRange, MissingBatch};
 use falconer_wire::batch::Batch;
 use falconer_wire::raw_batch::RawBatch;
@@ -18,15 +19,15 @@ const REPAIR_RESPONSE_TIMEOUTS: u64 = 10;
 
 /// State of a log repair.
 pub(super) struct LogRepair {
-    hole: CorruptRange,
+    range: CorruptRange,
     /// Batches received so far, last first.
     batches: Vec<Batch>,
     bytes: u64,
     /// The peer that was asked last.
-    asked: u16,
+    last_peer: u16,
     waits: bool,
     /// Time of the next request; `u64::MAX` for never.
-    pub next_ms: u64,
+    next_ms: u64,
     /// Peers that lack the missing batch in the current round of requests. `refused` holds those of the last complete round.
     without: BTreeSet<u16>,
     refused: BTreeSet<u16>,
@@ -35,21 +36,105 @@ pub(super) struct LogRepair {
 }
 
 impl LogRepair {
-    pub fn new(hole: CorruptRange, now_ms: u64) -> LogRepair {
+    pub fn new(range: CorruptRange, now_ms: u64) -> LogRepair {
         let (without, refused) = (BTreeSet::new(), BTreeSet::new());
-        LogRepair { hole, batches: Vec::new(), bytes: 0, asked: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
+        LogRepair { range, batches: Vec::new(), bytes: 0, last_peer: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
     }
 
     /// Returns the last batch still missing, if any.
-    fn missing(&self) -> Option<MissingBatch> {
-        let missing = self.batches.last().map_or(self.hole.last, |batch| MissingBatch::before(batch.header()));
-        (missing.chain != self.hole.after.chain).then_some(missing)
+    pub fn missing(&self) -> Option<MissingBatch> {
+        let missing = self.batches.last().map_or(self.range.last, |batch| MissingBatch::before(batch.header()));
+        (missing.chain != self.range.after.chain).then_some(missing)
+    }
+
+    pub fn deadline_ms(&self) -> u64 {
+        self.next_ms
+    }
+
+    pub fn tick(&mut self, cx: &mut ZabContext) {
+        if cx.now_ms >= self.next_ms {
+            self.waits = false;
+            self.send_repair_request(cx);
+        }
+    }
+
+    /// Handles repair responses, and notes whether the peers have a leader.
+    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
+        match message {
+            PeerMessage::Lends(missing, batch) => self.on_response(cx, peer, missing, batch),
+            PeerMessage::NewEpoch { term: EpochKind::Established, members, .. } if cx.may_lead(peer, members) => {
+                self.led_ms = Some(cx.now_ms)
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends a repair request to the next peer, unless one is in flight.
+    pub fn send_repair_request(&mut self, cx: &mut ZabContext) {
+        let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.response_ms(cx.now_ms));
+        if self.next_ms == u64::MAX || self.waits && cx.outbox.is_up(self.last_peer) {
+            return;
+        }
+        let Some(missing) = self.missing() else { return self.finish_repair(cx) };
+        let (last_peer, without) = (self.last_peer, &self.without);
+        let others = || cx.outbox.peers().filter(|peer| !without.contains(peer));
+        let next = others().find(|peer| *peer > last_peer).or_else(|| others().next());
+        self.waits = next.is_some();
+        self.next_ms = now_ms + timeout_ms * if self.waits { REPAIR_RESPONSE_TIMEOUTS } else { 1 };
+        match next {
+            Some(peer) => {
+                self.last_peer = peer;
+                cx.outbox.send(peer, &PeerMessage::Lacks(missing));
+            }
+            None if self.without.is_empty() => {}
+            None if self.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
+                falconer_wire::mark!("log repair abandoned");
+                tracing::error!(error = %self.range, "cannot repair log: no peer has the corrupt range");
+                self.next_ms = u64::MAX;
+                cx.outbox.push(ZabEffect::SetAside);
+            }
+            // A peer may have repaired its own log by the next round.
+            None => self.refused = std::mem::take(&mut self.without),
+        }
+    }
+
+    /// Writes the fetched batches back to the log.
+    fn finish_repair(&mut self, cx: &mut ZabContext) {
+        self.next_ms = u64::MAX;
+        let mut batches = std::mem::take(&mut self.batches);
+        batches.reverse();
+        tracing::info!(error = %self.range, "fetched the corrupt log range from peers");
+        cx.outbox.push(ZabEffect::Fill { hole: self.range.clone(), batches });
+    }
+
+    fn on_response(&mut self, cx: &mut ZabContext, peer: u16, missing: MissingBatch, batch: Option<RawBatch>) {
+        if self.missing() != Some(missing) || self.next_ms == u64::MAX {
+            return;
+        }
+        match batch.map(RawBatch::check) {
+            None => {
+                self.without.insert(peer);
+            }
+            Some(Ok(batch)) if batch.header().chain == missing.chain => {
+                self.bytes += batch.frame().len() as u64;
+                if self.bytes > self.range.bytes() {
+                    return cx.disconnect(peer, "repair response exceeds the corrupt range");
+                }
+                self.batches.push(batch);
+                self.without.clear();
+                // The same peer probably has the previous batch too.
+                self.last_peer = peer.wrapping_sub(1);
+            }
+            Some(_) => return cx.disconnect(peer, "repair response does not match the request"),
+        }
+        self.waits = false;
+        self.send_repair_request(cx);
     }
 }
 
 impl fmt::Display for LogRepair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}. ", self.hole)?;
+        write!(f, "{}. ", self.range)?;
         if self.refused.is_empty() {
             return write!(f, "Requesting it from the other servers");
         }
@@ -58,113 +143,16 @@ impl fmt::Display for LogRepair {
     }
 }
 
-impl Zab {
-    /// Returns the next batch needed to repair the log.
-    pub fn missing(&self) -> Option<MissingBatch> {
-        if let ZabRole::Repairing(repair) = &self.role { repair.missing() } else { None }
-    }
-
-    /// Whether the log is being repaired.
-    pub fn is_repairing(&self) -> bool {
-        matches!(self.role, ZabRole::Repairing(_))
-    }
-
-    pub(super) fn repair_tick(&mut self) {
-        if let ZabRole::Repairing(repair) = &mut self.role
-            && self.now_ms >= repair.next_ms
-        {
-            repair.waits = false;
-            self.send_repair_request();
-        }
-    }
-
-    /// Sends a repair request to the next peer, unless one is in flight.
-    pub(super) fn send_repair_request(&mut self) {
-        let (now_ms, timeout_ms) = (self.now_ms, self.timeouts.response_ms(self.now_ms));
-        let ZabRole::Repairing(repair) = &mut self.role else { return };
-        if repair.next_ms == u64::MAX || repair.waits && self.outbox.is_up(repair.asked) {
-            return;
-        }
-        let Some(missing) = repair.missing() else { return self.finish_repair() };
-        let (asked, without) = (repair.asked, &repair.without);
-        let others = || self.outbox.peers().filter(|peer| !without.contains(peer));
-        let next = others().find(|peer| *peer > asked).or_else(|| others().next());
-        repair.waits = next.is_some();
-        repair.next_ms = now_ms + timeout_ms * if repair.waits { REPAIR_RESPONSE_TIMEOUTS } else { 1 };
-        match next {
-            Some(peer) => {
-                repair.asked = peer;
-                self.outbox.send(peer, &PeerMessage::Lacks(missing));
-            }
-            None if repair.without.is_empty() => {}
-            None if repair.led_ms.is_some_and(|led_ms| now_ms < led_ms + timeout_ms) => {
-                falconer_wire::mark!("log repair abandoned");
-                tracing::error!(error = %repair.hole, "cannot repair log: no peer has the corrupt range");
-                repair.next_ms = u64::MAX;
-                self.outbox.push(ZabEffect::SetAside);
-            }
-            // A peer may have repaired its own log by the next round.
-            None => repair.refused = std::mem::take(&mut repair.without),
-        }
-    }
-
-    /// Writes the fetched batches back to the log.
-    fn finish_repair(&mut self) {
-        let ZabRole::Repairing(repair) = &mut self.role else { return };
-        repair.next_ms = u64::MAX;
-        let mut batches = std::mem::take(&mut repair.batches);
-        batches.reverse();
-        tracing::info!(error = %repair.hole, "fetched the corrupt log range from peers");
-        self.outbox.push(ZabEffect::Fill { hole: repair.hole.clone(), batches });
-    }
-
-    /// Notes whether the peers have a leader. Messages are otherwise ignored during repair.
-    pub(super) fn on_message_during_repair(&mut self, peer: u16, message: &PeerMessage<'_>) {
-        if let PeerMessage::NewEpoch { term: EpochKind::Established, members, .. } = message
-            && self.may_lead(peer, *members)
-            && let ZabRole::Repairing(repair) = &mut self.role
-        {
-            repair.led_ms = Some(self.now_ms);
-        }
-    }
-
-    /// Handles a repair response.
-    pub(super) fn on_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<RawBatch>) {
-        let ZabRole::Repairing(repair) = &mut self.role else { return };
-        if repair.missing() != Some(missing) || repair.next_ms == u64::MAX {
-            return;
-        }
-        match batch.map(RawBatch::check) {
-            None => {
-                repair.without.insert(peer);
-            }
-            Some(Ok(batch)) if batch.header().chain == missing.chain => {
-                repair.bytes += batch.frame().len() as u64;
-                if repair.bytes > repair.hole.bytes() {
-                    return self.disconnect(peer, "repair response exceeds the corrupt range");
-                }
-                repair.batches.push(batch);
-                repair.without.clear();
-                // The same peer probably has the previous batch too.
-                repair.asked = peer.wrapping_sub(1);
-            }
-            Some(_) => return self.disconnect(peer, "repair response does not match the request"),
-        }
-        repair.waits = false;
-        self.send_repair_request();
-    }
-
-    // ---- serving repair requests
-
+/// A server in any role serves the repair requests of its peers.
+impl ZabContext {
     /// Handles a repair request. At most one per peer is in flight.
-    pub(super) fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
+    pub fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
         if self.finding_for.insert(peer) {
             self.outbox.push(ZabEffect::Find { peer, missing });
         }
     }
 
-    /// Completes [`ZabEffect::Find`].
-    pub fn found(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
+    pub fn send_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
         self.finding_for.remove(&peer);
         if self.outbox.is_up(peer) {
             self.outbox.push(ZabEffect::Send { peer, message: EncodedPeerMessage::lends(missing, batch) });

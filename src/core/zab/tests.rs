@@ -12,7 +12,7 @@ use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 mod disks;
 mod failover;
@@ -28,7 +28,7 @@ struct ZabTestServer {
     truncated: Vec<LogPosition>,
     /// The contents of the log.
     log: Vec<Arc<Batch>>,
-    fed: usize,
+    log_reads: usize,
 }
 
 struct ZabTestNet {
@@ -58,7 +58,7 @@ impl ZabTestNet {
         let server = |id: u16| {
             let zab = Zab::new(configured(ZabConfig::new(id, ensemble.clone())), starts(id), 0);
             let (writing, published, changes) = (VecDeque::new(), Vec::new(), Vec::new());
-            let server = ZabTestServer { zab, writing, published, changes, truncated: Vec::new(), log: Vec::new(), fed: 0 };
+            let server = ZabTestServer { zab, writing, published, changes, truncated: Vec::new(), log: Vec::new(), log_reads: 0 };
             (id, server)
         };
         let servers = (1..=voters + observers).map(server).collect();
@@ -112,6 +112,7 @@ impl ZabTestNet {
             }
         }
         server.zab.flush(now_ms);
+        server.zab.assert_invariants();
         while let Some(effect) = self.servers.get_mut(&id).unwrap().zab.next_effect() {
             self.effect(id, effect);
         }
@@ -134,9 +135,9 @@ impl ZabTestNet {
             ZabEffect::Truncate(to) => server.truncated.push(to),
             ZabEffect::Commit(batch) => server.published.push(batch.position().zxid),
             ZabEffect::Feed { after, token } => {
-                server.fed += 1;
+                server.log_reads += 1;
                 let log: Vec<Batch> = server.log.iter().filter(|b| b.position().zxid > after.zxid).map(|b| copy(b)).collect();
-                server.zab.fed(token, Some(log), now_ms);
+                server.zab.on_batches_read(token, Some(log), now_ms);
             }
             ZabEffect::Change(RoleChange::Lead { epoch }) => {
                 server.changes.push(RoleChange::Lead { epoch });
@@ -292,7 +293,7 @@ fn the_longer_log_leads_and_the_other_is_truncated() {
     net.cut = BTreeSet::from([3]);
     net.wait(2000);
     assert_eq!(net.leader().unwrap().0, 1, "the server with the longer log leads");
-    assert!(net.servers[&1].fed > 0, "batches that are not in memory are read from the log");
+    assert!(net.servers[&1].log_reads > 0, "batches that are not in memory are read from the log");
     net.cut.clear();
     net.wait(2000);
     let (leader, _) = net.leader().unwrap();
@@ -455,14 +456,14 @@ fn a_newer_version_is_used_once_all_servers_support_it() {
     };
     let versions = |net: &ZabTestNet| net.servers.values().map(|server| server.zab.version()).collect::<Vec<_>>();
     for behind in [4, 1] {
-        net.zab(behind).config.version = 1;
+        net.zab(behind).cx.config.version = 1;
         meet(&mut net, behind, 1);
     }
     net.wait(1000);
     let (leader, epoch) = net.leader().expect("both releases follow one leader");
     assert_eq!(versions(&net), [1; 4]);
     for (upgraded, expected) in [(1, [1; 4]), (4, [2; 4])] {
-        net.zab(upgraded).config.version = 2;
+        net.zab(upgraded).cx.config.version = 2;
         meet(&mut net, upgraded, 2);
         net.wait(1000);
         assert_eq!(versions(&net), expected, "with server {upgraded}; observers count, too");
@@ -487,7 +488,7 @@ fn a_follower_that_stops_acknowledging_is_disconnected() {
         net.zab(follower).set_full(full);
         net.stalled = BTreeSet::from([follower]);
         net.propose(leader, Zxid::new(epoch, 1));
-        let ack_stall_ms = net.zab(leader).config.ack_stall_ms;
+        let ack_stall_ms = net.zab(leader).cx.config.ack_stall_ms;
         net.wait(ack_stall_ms - 100);
         net.given_up = Some(Vec::new());
         net.wait(200);

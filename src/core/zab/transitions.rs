@@ -1,6 +1,6 @@
 //! The recent role changes of this server, each with its cause, for the server's log.
 
-use super::{RoleStatus, Zab, ZabRole};
+use super::RoleStatus;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -98,29 +98,27 @@ pub(super) struct Transitions {
     pub has_leader_failed: bool,
 }
 
-impl Zab {
-    /// Records that the server has just entered its current role.
-    pub(super) fn note_role(&mut self, cause: Cause) {
-        let (is_candidate, epoch) = match &self.role {
-            ZabRole::Candidate(candidate) => (true, candidate.epoch),
-            _ => (false, self.epoch()),
-        };
-        let transition = Transition { to: self.role_status(), is_candidate, epoch, cause };
-        if self.transitions.recent.len() == TRANSITIONS_KEPT {
-            self.transitions.recent.pop_front();
-        }
-        self.transitions.recent.push_back(transition);
-        self.transitions.count += 1;
+impl Transitions {
+    /// Records that the server has just entered a role.
+    pub fn record(&mut self, to: RoleStatus, epoch: u32, cause: Cause) {
+        self.push(Transition { to, is_candidate: false, epoch, cause });
     }
 
-    /// Returns whether the latest `RoleChange::Lost` was due to a failure of another server that was leading. Call once per such change.
-    pub(crate) fn take_leader_failure(&mut self) -> bool {
-        std::mem::take(&mut self.transitions.has_leader_failed)
+    pub fn record_campaign(&mut self, epoch: u32, cause: Cause) {
+        self.push(Transition { to: RoleStatus::Looking, is_candidate: true, epoch, cause });
+    }
+
+    fn push(&mut self, transition: Transition) {
+        if self.recent.len() == TRANSITIONS_KEPT {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(transition);
+        self.count += 1;
     }
 
     /// Logs the role changes after the first `logged`, and returns the total.
-    pub(crate) fn log_role_changes(&self, logged: u64) -> u64 {
-        let Transitions { recent, count, .. } = &self.transitions;
+    pub fn log_after(&self, logged: u64) -> u64 {
+        let Transitions { recent, count, .. } = self;
         let first = recent.len().saturating_sub((count - logged) as usize);
         for &Transition { to, is_candidate, epoch, cause } in recent.range(first..) {
             match to {
@@ -138,7 +136,7 @@ impl Zab {
     }
 
     #[cfg(test)]
-    pub(super) fn last_cause(&self) -> Cause {
-        self.transitions.recent.back().expect("the start is recorded").cause
+    pub fn last_cause(&self) -> Cause {
+        self.recent.back().expect("the start is recorded").cause
     }
 }

@@ -2,11 +2,11 @@
 //! including observers, and all connected peers support. The leader renews its epoch when a newer version becomes possible. The version is
 //! persisted with the epoch promise and never decreases, so no log holds records that its server cannot read after a restart.
 
-use super::{Zab, ZabRole};
+use super::context::ZabContext;
 use falconer_wire::members::{IDS_OF_FIRST_RELEASE, Member, Members};
 use falconer_wire::{mutant, version};
 
-impl Zab {
+impl ZabContext {
     /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
     pub fn version(&self) -> u16 {
         self.disk.promise().version
@@ -14,7 +14,7 @@ impl Zab {
 
     /// Returns the protocol version for the next epoch. A member that is not connected blocks an upgrade, except in the
     /// `first` epoch, when it has no data yet.
-    pub(super) fn next_version(&self, first: bool) -> u16 {
+    pub fn next_version(&self, first: bool) -> u16 {
         let reads = |server| if server == self.me() { self.config.version } else { self.outbox.version_of(server) };
         let common =
             self.voters.servers().filter(|server| !first || *server == self.me()).chain(self.outbox.peers()).map(reads).min().unwrap_or(0);
@@ -23,22 +23,14 @@ impl Zab {
     }
 
     /// Whether this server can follow an epoch of `version`, even if it would not move to that version as the leader.
-    pub(super) fn supports(&self, version: u16) -> bool {
+    pub fn supports(&self, version: u16) -> bool {
         let newest = if self.config.version >= version::NEWEST { version::LARGE_TRANSACTIONS } else { self.config.version };
         version <= newest && version::usable_up_to(version) == version
     }
 
-    /// Renews the leader's epoch once every server supports a newer version.
-    pub(super) fn renew_for_version(&mut self) {
-        if matches!(&self.role, ZabRole::Leader(leader) if leader.established) && self.next_version(false) > self.version() {
-            falconer_wire::mark!("protocol version upgraded");
-            self.renew_soon();
-        }
-    }
-
     /// Whether every server that would receive `members` can parse its ids. Release 0.1.0 accepts fewer ids, and a server that is down
     /// may still run it, unless `current` already rules that out.
-    pub(crate) fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
+    pub fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
         let is_old = |server: &Member| IDS_OF_FIRST_RELEASE.contains(&server.id);
         let listed = members.servers().iter().filter(|server| is_old(server) && server.id != self.me()).map(|server| server.id);
         members.servers().iter().all(is_old)
@@ -47,7 +39,7 @@ impl Zab {
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.
-    pub(super) fn disconnect_outdated_peers(&mut self) {
+    pub fn disconnect_outdated_peers(&mut self) {
         let is_older = |peer: &u16| self.outbox.version_of(*peer) < self.disk.promise().version;
         for peer in self.outbox.peers().filter(is_older).collect::<Vec<_>>() {
             self.disconnect(peer, "peer does not support the ensemble's protocol version");

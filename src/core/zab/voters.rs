@@ -59,7 +59,7 @@ impl VoterConfig {
     }
 
     /// Handles an appended batch. Its header carries the commit zxid at the time it was proposed, which may commit a pending change.
-    pub fn took(&mut self, batch: &Batch) {
+    pub fn on_append(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
             falconer_wire::mark!("membership record appended");

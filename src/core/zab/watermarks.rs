@@ -13,14 +13,16 @@
 //!   log, from the superblock, or from the leader that sent it a snapshot. The record is committed by a quorum without the admitted
 //!   server, so every quorum that includes the retired disk also includes a server that rejects it.
 
+use super::context::ZabContext;
 use super::election::EpochVote;
 use super::message::PeerMessage;
-use super::{RoleStatus, Zab, ZabEffect, ZabRole};
+use super::outbox::Outbox;
+use super::{RoleStatus, ZabEffect};
 use falconer_wire::batch::Batch;
 use falconer_wire::mutant;
 use falconer_wire::txn::ArchivedOp;
 use falconer_wire::zxid::Zxid;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 pub use crate::log::AckWatermark;
 
@@ -51,9 +53,9 @@ impl AckWatermarks {
         AckWatermarks { disks: known.map(|seen| (seen.server, *seen)).collect(), proposed: VecDeque::new(), is_dirty: false, next_ms }
     }
 
-    /// Drops the watermark that the disk `incarnation` recorded as a standalone server without an id, now that it belongs to `server`.
-    pub fn forget_standalone(&mut self, server: u16, incarnation: u128) {
-        self.disks.retain(|id, seen| *id != 0 || server == 0 || seen.incarnation != incarnation);
+    /// Drops the watermark that the disk `disk_id` recorded as a standalone server without an id, now that it belongs to `server`.
+    pub fn forget_standalone(&mut self, server: u16, disk_id: u128) {
+        self.disks.retain(|id, seen| *id != 0 || server == 0 || seen.incarnation != disk_id);
     }
 
     /// Raises a watermark. The higher zxid also decides which of two disks is current: a disk is admitted after everything that its
@@ -93,8 +95,8 @@ impl AckWatermarks {
     }
 
     /// Returns the zxid up to which the given disk, whose log ends at `last`, is known to hold committed writes.
-    pub fn own_commits(&self, server: u16, incarnation: u128, last: Zxid) -> Zxid {
-        self.disks.get(&server).filter(|seen| seen.incarnation == incarnation && seen.zxid <= last).map_or(Zxid::ZERO, |seen| seen.zxid)
+    pub fn own_commits(&self, server: u16, disk_id: u128, last: Zxid) -> Zxid {
+        self.disks.get(&server).filter(|seen| seen.incarnation == disk_id && seen.zxid <= last).map_or(Zxid::ZERO, |seen| seen.zxid)
     }
 
     /// Whether a server other than `server` has acknowledged anything.
@@ -121,21 +123,66 @@ impl AckWatermarks {
     pub fn on_truncate(&mut self, zxid: Zxid) {
         self.proposed.retain(|admission| admission.zxid <= zxid);
     }
-}
 
-impl Zab {
-    // ---- persistence
+    pub fn is_persist_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_ms
+    }
 
-    /// Persists the watermarks if that is due.
-    pub(super) fn persist_watermarks_if_due(&mut self) {
-        if self.now_ms >= self.watermarks.next_ms {
-            self.remember_disks();
+    /// Returns the lowest watermark among the servers that satisfy `has`.
+    pub fn lowest_of(&self, has: impl Fn(u16) -> bool) -> Option<Zxid> {
+        self.disks.values().filter(|seen| has(seen.server)).map(|seen| seen.zxid).min()
+    }
+
+    pub fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>, now_ms: u64) {
+        admissions.for_each(|admission| self.admit(admission));
+        if self.is_dirty {
+            self.next_ms = now_ms;
         }
     }
 
+    /// Drops all watermarks, because this empty server is about to take part in a different history.
+    pub fn clear(&mut self, outbox: &mut Outbox) {
+        if !std::mem::take(&mut self.disks).is_empty() {
+            outbox.push(ZabEffect::Remember(Vec::new()));
+        }
+    }
+
+    /// Sends all watermarks to a follower that cannot rely on the log for them: it gets a snapshot, or has a new disk.
+    pub fn send_all(&self, outbox: &mut Outbox, peer: u16) {
+        if !self.disks.is_empty() {
+            outbox.send(peer, &PeerMessage::Seen { disks: self.disks.values().copied().collect() });
+        }
+    }
+
+    /// Sends `peer` its watermark if its log, which ends at `last`, is below it. The peer knows whether the watermark is that of its disk.
+    pub fn notify_if_behind(&self, outbox: &mut Outbox, peer: u16, last: Zxid) {
+        if let Some(seen) = self.missed(peer, last) {
+            outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
+        }
+    }
+
+    /// Checks the disk that `vote` comes from. Notifies a rolled-back or retired disk, unless the record that retires it may not be
+    /// committed.
+    pub fn check_disk(&self, outbox: &mut Outbox, peer: u16, vote: &EpochVote) -> DiskState {
+        let last = vote.last();
+        let missed = self.missed(peer, last).filter(|seen| seen.incarnation == vote.disk_id || !mutant!(RetiredDiskVotes));
+        if let Some(seen) = missed.filter(|_| vote.member) {
+            let disk = if seen.incarnation == vote.disk_id { DiskState::RolledBack } else { DiskState::Retired };
+            tracing::error!(peer, zxid = %last, expected = %seen.zxid, ?disk, "a peer's disk lacks acknowledged writes");
+            // Release 0.1.0 reacts only to a watermark with its own disk id.
+            outbox.send(peer, &PeerMessage::Seen { disks: vec![seen, AckWatermark { incarnation: vote.disk_id, ..seen }] });
+            return disk;
+        }
+        let replaces = |admission: &AckWatermark| vote.member && admission.incarnation != vote.disk_id && last < admission.zxid;
+        if self.last_proposed(peer).is_some_and(replaces) && !mutant!(RetiredDiskVotes) { DiskState::Retired } else { DiskState::Current }
+    }
+}
+
+/// The steps that involve this server's own disk. `leads` says whether it is the leader.
+impl ZabContext {
     /// Persists the watermarks if they have changed. A sole server persists only its own, by which startup detects an old copy of the log.
-    pub fn remember_disks(&mut self) {
-        let (me, is_sole) = (self.me(), self.voters.is_alone() && matches!(self.role, ZabRole::Leader(_)));
+    pub fn persist_watermarks(&mut self, leads: bool) {
+        let (me, is_sole) = (self.me(), self.voters.is_alone() && leads);
         if is_sole {
             self.watermarks.raise(AckWatermark {
                 server: me,
@@ -153,36 +200,13 @@ impl Zab {
         self.outbox.push(ZabEffect::Remember(disks));
     }
 
-    /// Drops all watermarks, because this empty server is about to take part in a different history.
-    pub(super) fn clear_watermarks(&mut self) {
-        if !std::mem::take(&mut self.watermarks.disks).is_empty() {
-            self.outbox.push(ZabEffect::Remember(Vec::new()));
-        }
-    }
-
-    /// The zxid up to which every other voter and every learner has the history. Peers may ask our log for anything after it.
-    pub fn held_by_others(&self) -> Option<Zxid> {
-        let others = self.watermarks.disks.values().filter(|seen| seen.server != self.me() && self.voters.is_voter(seen.server));
-        others.map(|seen| seen.zxid).chain(self.needed_by_learners()).min()
-    }
-
-    // ---- admissions
-
-    /// Takes the admissions that recovery replayed from the log. A crash may have kept them out of the superblock.
-    pub(crate) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>) {
-        admissions.for_each(|admission| self.watermarks.admit(admission));
-        if self.watermarks.is_dirty {
-            self.watermarks.next_ms = self.now_ms;
-        }
-    }
-
     /// Applies the `Admit` records that are committed by now, and persists the result before a snapshot can replace them.
-    pub(super) fn commit_admissions(&mut self) {
+    pub fn commit_admissions(&mut self, leads: bool) {
         while let Some(admission) = self.watermarks.proposed.pop_front_if(|admission| admission.zxid <= self.log.committed()) {
             // A server that catches up replays admissions that later ones have superseded.
             let is_latest = self.watermarks.disks.get(&admission.server).is_none_or(|known| known.zxid <= admission.zxid);
             self.watermarks.admit(admission);
-            self.remember_disks();
+            self.persist_watermarks(leads);
             if admission.server == self.me() && is_latest {
                 self.on_own_admission(admission);
             }
@@ -191,55 +215,29 @@ impl Zab {
 
     fn on_own_admission(&mut self, admission: AckWatermark) {
         if admission.incarnation == self.disk.id() {
-            self.admitted();
+            self.on_admitted();
         } else if self.disk.is_member() && self.watermarks.last_proposed(self.me()).is_none() && !mutant!(RetiredDiskVotes) {
             self.retire(admission.zxid);
         }
     }
 
-    // ---- spreading watermarks
-
-    /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed history.
-    pub(super) fn broadcast_watermarks(&mut self) {
-        let ZabRole::Leader(leader) = &mut self.role else { return };
-        let (committed, me) = (self.log.committed(), self.config.server);
-        let own = AckWatermark { server: me, incarnation: self.disk.id(), zxid: self.log.durable().zxid.min(committed) };
-        let others = leader.learners.iter().filter(|(server, learner)| learner.counts && self.voters.is_voter(**server));
-        let others = others.map(|(server, l)| AckWatermark { server: *server, incarnation: l.incarnation, zxid: l.acked.min(committed) });
-        let disks: Vec<AckWatermark> = std::iter::once(own).chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
-        if disks == leader.sent_watermarks {
-            return;
-        }
-        leader.sent_watermarks.clone_from(&disks);
-        let relayed: BTreeSet<u16> = leader.learners.iter().filter(|(_, l)| l.is_fed_elsewhere()).map(|(server, _)| *server).collect();
-        self.raise_watermarks(&disks);
-        self.outbox.broadcast(&PeerMessage::Seen { disks }, |peer| !relayed.contains(&peer));
-    }
-
-    /// Sends all watermarks to a follower that cannot rely on the log for them: it gets a snapshot, or has a new disk.
-    pub(super) fn send_watermarks(&mut self, peer: u16) {
-        if matches!(self.role, ZabRole::Leader(_)) && !self.watermarks.disks.is_empty() {
-            self.outbox.send(peer, &PeerMessage::Seen { disks: self.watermarks.disks.values().copied().collect() });
-        }
-    }
-
     /// Raises watermarks, and persists them at once if they name a new disk.
-    fn raise_watermarks(&mut self, disks: &[AckWatermark]) {
+    pub fn raise_watermarks(&mut self, disks: &[AckWatermark], leads: bool) {
         let names_new_disk = !disks.iter().all(|seen| self.watermarks.is_current(seen));
         disks.iter().for_each(|seen| self.watermarks.raise(*seen));
         if names_new_disk {
-            self.remember_disks();
+            self.persist_watermarks(leads);
         }
     }
 
     /// Handles watermarks from the leader, or a voter's notice that its disk or this one is rolled back.
-    pub(super) fn on_watermarks(&mut self, peer: u16, disks: &[AckWatermark]) {
-        let is_leader = self.follows(peer);
+    pub fn on_watermarks(&mut self, peer: u16, disks: &[AckWatermark], role: RoleStatus, is_dispensable: bool) {
+        let is_leader = matches!(role, RoleStatus::Following { leader, .. } if leader == peer);
         if !is_leader && !self.voters.is_voter(peer) {
             return;
         }
         // A server that serves was checked when it joined, and its own fsync may lag behind the watermark.
-        let serves = matches!(self.role_status(), RoleStatus::Leading { .. } | RoleStatus::Following { serving: true, .. });
+        let serves = matches!(role, RoleStatus::Leading { .. } | RoleStatus::Following { serving: true, .. });
         let is_missed =
             |seen: &&AckWatermark| seen.server == self.me() && self.disk.is_member() && self.log.durable().zxid < seen.zxid && !serves;
         match disks.iter().find(is_missed).copied() {
@@ -247,22 +245,20 @@ impl Zab {
             Some(seen) if seen.incarnation == self.disk.id() && self.own_rollback().is_none_or(|known| known.zxid < seen.zxid) => {
                 tracing::error!(zxid = %self.log.durable().zxid, expected = %seen.zxid, "data directory is an old copy: it lacks acknowledged writes");
                 self.watermarks.raise(seen);
-                self.remember_disks();
+                self.persist_watermarks(false);
                 self.report_own_rollback(|_| true);
             }
             _ => {}
         }
-        if self.quarantine_if_rolled_back() {
+        if self.quarantine_if_rolled_back(is_dispensable) {
             return;
         }
         if is_leader {
-            self.raise_watermarks(disks);
+            self.raise_watermarks(disks, false);
         } else {
             disks.iter().filter(|seen| seen.server == peer).for_each(|seen| self.watermarks.raise(*seen));
         }
     }
-
-    // ---- checks
 
     fn retire(&mut self, zxid: Zxid) {
         tracing::error!(%zxid, "data directory is retired: another one was admitted for this server id");
@@ -271,51 +267,23 @@ impl Zab {
 
     /// Returns the watermark of this disk if its log ends below it. It comes from a peer, or from a superblock that is newer than the log.
     fn own_rollback(&self) -> Option<AckWatermark> {
-        let is_checked = self.disk.is_member() && !self.is_repairing();
-        self.watermarks.missed(self.me(), self.log.durable().zxid).filter(|seen| is_checked && seen.incarnation == self.disk.id())
+        let is_own = |seen: &AckWatermark| self.disk.is_member() && seen.incarnation == self.disk.id();
+        self.watermarks.missed(self.me(), self.log.durable().zxid).filter(is_own)
     }
 
     /// Tells the peers that satisfy `to` if this disk is rolled back, so that they do not count its vote.
-    pub(super) fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
+    pub fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
         if let Some(seen) = self.own_rollback() {
             self.outbox.broadcast(&PeerMessage::Seen { disks: vec![seen] }, to);
         }
     }
 
     /// Quarantines the data files, and returns true, if this disk is rolled back and the ensemble works without it.
-    pub(super) fn quarantine_if_rolled_back(&mut self) -> bool {
-        let is_dispensable = matches!(&self.role, ZabRole::Follower(follower) if follower.joined_late && !follower.serving);
+    pub fn quarantine_if_rolled_back(&mut self, is_dispensable: bool) -> bool {
         let Some(seen) = self.own_rollback().filter(|_| is_dispensable || mutant!(QuarantinesWithoutLeader)) else { return false };
         tracing::error!(zxid = %self.log.durable().zxid, expected = %seen.zxid, "data directory lacks acknowledged writes; replacing it");
         self.outbox.push(ZabEffect::SetAside);
         true
-    }
-
-    /// Sends `peer` its watermark if its log, which ends at `last`, is below it. The peer knows whether the watermark is that of its disk.
-    pub(super) fn notify_if_behind(&mut self, peer: u16, last: Zxid) {
-        if let Some(seen) = self.watermarks.missed(peer, last) {
-            self.outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
-        }
-    }
-
-    /// Checks the disk that `vote` comes from. Notifies a rolled-back or retired disk, unless the record that retires it may not be
-    /// committed.
-    pub(super) fn check_disk(&mut self, peer: u16, vote: &EpochVote) -> DiskState {
-        let last = vote.last();
-        let missed = self.watermarks.missed(peer, last).filter(|seen| seen.incarnation == vote.incarnation || !mutant!(RetiredDiskVotes));
-        if let Some(seen) = missed.filter(|_| vote.member) {
-            let disk = if seen.incarnation == vote.incarnation { DiskState::RolledBack } else { DiskState::Retired };
-            tracing::error!(peer, zxid = %last, expected = %seen.zxid, ?disk, "a peer's disk lacks acknowledged writes");
-            // Release 0.1.0 reacts only to a watermark with its own disk id.
-            self.outbox.send(peer, &PeerMessage::Seen { disks: vec![seen, AckWatermark { incarnation: vote.incarnation, ..seen }] });
-            return disk;
-        }
-        let replaces = |admission: &AckWatermark| vote.member && admission.incarnation != vote.incarnation && last < admission.zxid;
-        if self.watermarks.last_proposed(peer).is_some_and(replaces) && !mutant!(RetiredDiskVotes) {
-            DiskState::Retired
-        } else {
-            DiskState::Current
-        }
     }
 }
 

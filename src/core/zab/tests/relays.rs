@@ -142,7 +142,7 @@ fn observers_that_keep_up_are_served_from_memory() {
         let mut net = ZabTestNet::with(3, 2, |_| ZabStartState::fresh(7), |config| ZabConfig { relays, ..config });
         net.wait(1000);
         let (leader, epoch) = net.leader().unwrap();
-        let fed = |net: &ZabTestNet| net.servers.values().map(|server| server.fed).sum::<usize>();
+        let fed = |net: &ZabTestNet| net.servers.values().map(|server| server.log_reads).sum::<usize>();
         let before = fed(&net);
         (1..=20).for_each(|counter| net.writes_reach_all(leader, Zxid::new(epoch, counter)));
         assert_eq!(fed(&net), before);

@@ -39,7 +39,7 @@ fn a_follower_that_left_a_live_leader_backs_off_for_a_while() {
     let leaves_within = |net: &mut ZabTestNet, ms| {
         net.cut = BTreeSet::from([others[0]]);
         net.wait(ms);
-        let cause = net.zab(others[0]).last_cause();
+        let cause = net.zab(others[0]).cx.transitions.last_cause();
         net.cut.clear();
         net.wait(400);
         matches!(cause, Cause::LeaderSilent { leader: silent, .. } if silent == leader)

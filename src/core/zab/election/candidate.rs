@@ -1,0 +1,166 @@
+//! The candidate role: promises a new epoch to itself, then requests votes for it. A leader that renews its epoch is a candidate too.
+
+use super::EpochVote;
+use crate::log::EpochPromise;
+use crate::zab::context::ZabContext;
+use crate::zab::message::{EpochKind, PeerMessage};
+use crate::zab::role::{NextRole, PreVoteDelay};
+use crate::zab::transitions::Cause;
+use falconer_wire::mutant;
+use falconer_wire::zxid::Zxid;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// What a candidate stands for.
+pub(in crate::zab) struct Campaign {
+    pub epoch: u32,
+    pub term: EpochKind,
+    /// Set if this server has led since that epoch and is only renewing its epoch.
+    pub renews: Option<u32>,
+    pub cluster: u128,
+    /// The voters that have granted a pre-vote and have not rejected the vote.
+    pub supporters: BTreeSet<u16>,
+}
+
+pub(in crate::zab) struct CandidateState {
+    campaign: Campaign,
+    /// Votes received so far. Each is durable on its voter.
+    granted: BTreeMap<u16, EpochVote>,
+    has_requested: bool,
+    started_ms: u64,
+    /// Time at which to resend the vote request to voters that have not granted it. The campaign is abandoned at `until_ms`.
+    next_ms: u64,
+    until_ms: u64,
+}
+
+impl CandidateState {
+    /// Votes for this server. Vote requests are sent once that promise is durable.
+    pub fn start(cx: &mut ZabContext, campaign: Campaign) -> CandidateState {
+        falconer_wire::mark!("election started");
+        let (Campaign { epoch, term, renews, cluster, .. }, started_ms) = (&campaign, cx.now_ms);
+        // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its disk must not stall.
+        let until_ms = started_ms + if renews.is_some() { cx.timeouts.renewal_ms(started_ms) } else { cx.config.join_stall_ms };
+        cx.transitions.record_campaign(*epoch, if renews.is_some() { Cause::Renewal } else { Cause::PreVotesGranted });
+        if term.is_first() {
+            cx.watermarks.clear(&mut cx.outbox);
+        }
+        let (member, version) = (cx.disk.is_member() || term.is_first(), cx.next_version(term.is_first()));
+        cx.start_promise(EpochPromise { epoch: *epoch, to: u64::from(cx.me()), cluster: *cluster, member, version });
+        let next_ms = started_ms + cx.config.heartbeat_ms;
+        CandidateState { campaign, granted: BTreeMap::new(), has_requested: false, started_ms, next_ms, until_ms }
+    }
+
+    pub fn assert_invariants(&self, cx: &ZabContext) {
+        let has_promised = (cx.disk.promise().epoch, cx.disk.promise().to) == (self.campaign.epoch, u64::from(cx.me()));
+        assert!(has_promised || cx.disk.is_writing_promise() && !self.has_requested, "a candidate votes for itself first");
+        assert_eq!(self.has_requested, !self.granted.is_empty(), "votes count only once they were requested");
+        assert!(self.campaign.epoch > cx.log.appended().zxid.epoch(), "a candidate's epoch is new");
+    }
+
+    /// During a renewal, returns the epochs from the first that this server has led up to the new one.
+    pub fn renewed_epochs(&self) -> Option<Range<u32>> {
+        self.campaign.renews.map(|first| first..self.campaign.epoch)
+    }
+
+    pub fn deadline_ms(&self) -> u64 {
+        self.next_ms.min(self.until_ms)
+    }
+
+    #[must_use]
+    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+        if cx.now_ms >= self.until_ms {
+            cx.timeouts.on_campaign_timeout();
+            return Some(NextRole::Looking(PreVoteDelay::Random, Cause::CampaignTimedOut { after_ms: cx.now_ms - self.started_ms }));
+        }
+        if cx.now_ms < self.next_ms {
+            return None;
+        }
+        self.next_ms = cx.now_ms + cx.config.heartbeat_ms;
+        self.send_heartbeat(cx);
+        self.send_vote_requests(cx)
+    }
+
+    /// Tells the servers that wait for this candidate that it is alive: its voters, and during a renewal its followers.
+    fn send_heartbeat(&self, cx: &mut ZabContext) {
+        let heartbeat = PeerMessage::Append { epoch: self.campaign.epoch, committed: Zxid::ZERO, round: 0, batch: None };
+        cx.outbox.broadcast(&heartbeat, |peer| self.campaign.renews.is_some() || self.granted.contains_key(&peer));
+    }
+
+    /// Requests votes, if our own promise and the log that we report are durable.
+    #[must_use]
+    pub fn send_vote_requests(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+        if cx.disk.promise().epoch != self.campaign.epoch || !cx.is_disk_idle() {
+            return None;
+        }
+        if !std::mem::replace(&mut self.has_requested, true) {
+            self.until_ms = cx.now_ms + cx.timeouts.campaign_ms(cx.now_ms);
+        }
+        self.granted.insert(cx.me(), EpochVote { attempt: 0, member: true, disk_id: cx.disk.id(), table: cx.log.positions().epochs() });
+        for peer in cx.outbox.peers().collect::<Vec<_>>() {
+            self.request_vote(cx, peer);
+        }
+        self.count_votes(cx)
+    }
+
+    pub fn request_vote(&self, cx: &mut ZabContext, peer: u16) {
+        if self.has_requested && !self.granted.contains_key(&peer) && cx.voters.is_voter(peer) {
+            cx.send_new_epoch(peer, self.campaign.epoch, self.campaign.term);
+        }
+    }
+
+    #[must_use]
+    pub fn on_message(&mut self, cx: &ZabContext, peer: u16, message: &PeerMessage<'_>) -> Option<NextRole> {
+        match *message {
+            PeerMessage::AckEpoch { epoch, granted: false, promised, .. } => self.on_vote_rejected(cx, peer, epoch, promised),
+            _ => None,
+        }
+    }
+
+    pub(super) fn on_pre_vote_granted(&mut self, peer: u16) {
+        self.campaign.supporters.insert(peer);
+    }
+
+    #[must_use]
+    pub(super) fn on_vote_granted(&mut self, cx: &ZabContext, peer: u16, epoch: u32, vote: EpochVote) -> Option<NextRole> {
+        if epoch != self.campaign.epoch || !self.has_requested {
+            return None;
+        }
+        self.granted.insert(peer, vote);
+        self.count_votes(cx)
+    }
+
+    /// Handles a rejected vote, which may reveal a later epoch.
+    #[must_use]
+    fn on_vote_rejected(&mut self, cx: &ZabContext, peer: u16, epoch: u32, promised: u32) -> Option<NextRole> {
+        if epoch != self.campaign.epoch || promised < epoch {
+            return None;
+        }
+        // A rival rejects at once, while the votes that beat it may still be waiting for their disks.
+        self.campaign.supporters.remove(&peer);
+        let may_vote = |server| self.granted.contains_key(&server) || self.campaign.supporters.contains(&server);
+        let has_lost = promised > epoch || self.campaign.term.is_first() || !cx.voters.is_quorum(may_vote);
+        has_lost.then_some(NextRole::Looking(PreVoteDelay::Random, Cause::VotesRejected))
+    }
+
+    #[must_use]
+    fn count_votes(&mut self, cx: &ZabContext) -> Option<NextRole> {
+        let Campaign { epoch, term, renews, .. } = self.campaign;
+        let voted = |server| self.granted.get(&server).is_some_and(|vote| vote.member);
+        let is_intact = |server| voted(server) && !cx.watermarks.is_behind(server, self.granted[&server].last());
+        let has_quorum = term != EpochKind::Bootstrap && (cx.voters.is_quorum(is_intact) || mutant!(LeadsWithoutQuorum));
+        if !has_quorum && !cx.voters.is_unanimous(voted) {
+            return None;
+        }
+        if term == EpochKind::Found {
+            falconer_wire::mark!("ensemble bootstrapped by a majority");
+        } else if term == EpochKind::Vote && !has_quorum {
+            falconer_wire::mark!("newest copy elected by all voters");
+            tracing::warn!(zxid = %cx.log.durable().zxid, "most data directories are old copies; continuing from this one, which is the newest");
+        }
+        let mut votes = std::mem::take(&mut self.granted);
+        votes.remove(&cx.me());
+        // A rolled-back disk that was not needed is quarantined once the epoch is established.
+        votes.retain(|peer, vote| !has_quorum || !vote.member || !cx.watermarks.is_behind(*peer, vote.last()));
+        Some(NextRole::Leader { epoch, first: renews.unwrap_or(epoch), votes })
+    }
+}
