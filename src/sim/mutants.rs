@@ -44,6 +44,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("ForgetsForwardedOnRenewal", "forgets requests that were forwarded before a renewal"),
     ("LeaderCountsUnconfirmed", "a leader counts its own log before it is durable"),
     ("ReplacedSegmentsComeBack", "recovery accepts segments of a replaced log"),
+    ("StrayHeaderLooksTorn", "recovery takes a misdirected segment header for a torn write"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),
     ("DeletionsUnwatched", "no event for a deletion"),
     ("RepliesOvertakeEvents", "a response overtakes events in the backlog"),

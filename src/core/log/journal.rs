@@ -213,7 +213,7 @@ impl Journal {
         self.unmarked_since_ms = None;
         let frame = LogWriteBuffer::of(&batches);
         if rotates {
-            let block = LogWriteBuffer::Block(Arc::new(segment.block()));
+            let block = LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.previous())));
             self.issue(LogWriteKind::Header(frame), &segment, 0, block, out);
             self.space.pump(self.durable.zxid, self.now_ms, out);
         } else {

@@ -255,8 +255,8 @@ impl SegmentScan {
     }
 
     /// Searches the rest of the segment for evidence that the log cannot end at the current offset. Evidence is a frame of this generation
-    /// that records a later offset as durable, or one at the wrong offset. The latter is a misdirected write, which may have overwritten
-    /// durable data.
+    /// that records a later offset as durable, one at the wrong offset, or the header of the next segment. The last two are misdirected
+    /// writes, which may have overwritten durable data.
     ///
     /// If there is no evidence, returns the offsets of the frames that were written together with the missing one.
     pub fn find_later_frames<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
@@ -271,6 +271,8 @@ impl SegmentScan {
                     return Ok(Err("a later frame records this data as durable"));
                 }
                 orphans.push(offset);
+            } else if self.segment.is_continued_by(block) && !falconer_wire::mutant!(StrayHeaderLooksTorn) {
+                return Ok(Err("a misdirected write left the next segment's header here or later in the segment"));
             }
             offset += BLOCK;
         }

@@ -58,6 +58,7 @@ pub struct LogLocation {
 ///  0 magic u32   4 format u32   8 cluster u128   24 server u64   32 sequence u64   40 generation u64   48 salt u64
 /// 56 base zxid u64   64 base chain u128   80 previous generation u64   88 slot u32   92 crc32c u32 over the 92 bytes before
 /// ```
+/// The first copy is followed by the salt of the preceding segment, or zeros. It identifies a header that was misdirected into that segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentHeader {
     pub cluster: u128,
@@ -103,6 +104,19 @@ impl SegmentHeader {
         block[..SEGMENT_HEADER_BYTES].copy_from_slice(&out);
         block[SECOND_COPY..SECOND_COPY + SEGMENT_HEADER_BYTES].copy_from_slice(&out);
         block
+    }
+
+    /// Like [`SegmentHeader::block`], for the segment that follows `previous`.
+    pub(super) fn block_after(&self, previous: Option<&SegmentHeader>) -> AlignedBuf {
+        let mut block = self.block();
+        block[SEGMENT_HEADER_BYTES..][..8].copy_from_slice(&previous.map_or(0, |previous| previous.salt).to_le_bytes());
+        block
+    }
+
+    /// Whether `block` is the header of the next segment. Clients do not know the salt, so their data cannot pass for one.
+    pub(super) fn is_continued_by(&self, block: &[u8]) -> bool {
+        u64::from_le_bytes(get(block, SEGMENT_HEADER_BYTES)) == self.salt
+            && Self::decode(block).is_some_and(|next| next.previous == self.generation)
     }
 
     /// Decodes the newer of the intact copies. A torn write leaves the older copy, which is then still correct.
@@ -321,6 +335,12 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&block), Some(header()));
         block[SECOND_COPY + 40] ^= 1;
         assert_eq!(SegmentHeader::decode(&block), None);
+    }
+
+    #[test]
+    fn only_the_salt_identifies_the_next_header() {
+        let next = SegmentHeader { generation: 5, sequence: 4, previous: 4, ..header() };
+        assert!(header().is_continued_by(&next.block_after(Some(&header()))) && !header().is_continued_by(&next.block()));
     }
 
     #[test]

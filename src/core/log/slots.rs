@@ -67,7 +67,12 @@ impl SegmentSlots {
         }
         // A discarded segment may be from before this server joined its ensemble.
         if header.generation < superblock.log_floor && !falconer_wire::mutant!(ReplacedSegmentsComeBack) {
-            self.blank.push(slot);
+            // The header of another slot may have overwritten that of a current segment.
+            if header.slot == slot {
+                self.blank.push(slot)
+            } else {
+                self.unreadable.push(slot)
+            }
             return Ok(None);
         }
         if header.cluster != superblock.cluster {

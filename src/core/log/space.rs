@@ -173,6 +173,11 @@ impl LogSpace {
         self.segments.back().filter(|_| !self.sealed).map(|segment| &segment.header)
     }
 
+    /// Returns the segment before the newest one.
+    pub fn previous(&self) -> Option<&SegmentHeader> {
+        self.segments.iter().nth_back(1).map(|segment| &segment.header)
+    }
+
     /// Returns the position at which the oldest segment starts.
     pub fn base(&self) -> Option<LogPosition> {
         self.segments.front().map(|segment| segment.header.base)

@@ -3,7 +3,8 @@
 use crate::log::disk::Disk;
 use crate::log::loss::describe_loss;
 use crate::log::recovery::{RecoveryError, inspect, open, sync_and_inspect};
-use crate::log::segment::file_name;
+use crate::log::segment::{SegmentHeader, file_name};
+use crate::log::superblock::Superblock;
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{LogModel, LogTestServer, SEGMENT_BYTES, batch_of, start};
 use falconer_wire::limits::BLOCK_BYTES;
@@ -93,6 +94,16 @@ fn a_mark_that_overwrites_its_batch_is_detected() {
     let (slot, mark) = (found.segments.last().unwrap().header.slot, found.end - BLOCK_BYTES as u64);
     let copy = misdirected(&disk, (slot, mark), (slot, mark - BLOCK_BYTES as u64)).unwrap();
     assert!(fails_or_is_complete(&copy, &model, "the mark overwrote the batch that it records as durable"));
+}
+
+#[test]
+fn a_discarded_header_that_overwrites_the_last_one_is_detected() {
+    let (disk, model) = settled_log(2, 30);
+    let found = inspect(&disk).unwrap();
+    let (first, last) = (found.segments[0].header, found.segments.last().unwrap().header);
+    Superblock { log_floor: first.generation, ..found.superblock.successor() }.write(&disk, found.spare).unwrap();
+    disk.overwrite(&file_name(last.slot), 0, &SegmentHeader { generation: first.generation - 1, slot: last.slot + 1, ..first }.block());
+    assert!(matches!(inspect(&disk), Err(RecoveryError::Corrupt(_))), "{} batches are acknowledged", model.acked);
 }
 
 #[test]
