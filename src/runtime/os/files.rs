@@ -52,6 +52,22 @@ fn quarantine_number(path: &Path) -> Option<u32> {
     path.file_name()?.to_str()?.strip_prefix(&quarantine_dir_name(""))?.parse().ok()
 }
 
+/// Returns false if the superblock shows that the disk's acknowledgements have never counted.
+fn was_admitted(disk: &impl Disk) -> bool {
+    !matches!(superblock::Superblock::read(disk), Ok(Some((superblock, _))) if !superblock.member)
+}
+
+/// Deletes the server's own files in a quarantine directory, and then the directory unless an operator has put something else there.
+fn remove_quarantine(dir: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_name().to_str().is_some_and(|name| is_data_file(name) || name == LOCK) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    std::fs::remove_dir(dir)
+}
+
 fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
@@ -154,14 +170,7 @@ impl FileDisk {
         dirs.extend((self.log_dir != self.data_dir).then_some(&self.log_dir));
         let earlier: BTreeSet<u32> = self.quarantine_dirs().filter_map(|path| quarantine_number(&path)).collect();
         let number = earlier.last().map_or(1, |last| u64::from(*last) + 1);
-        for surplus in earlier.iter().skip(1).rev().skip(LATEST_QUARANTINES_KEPT - 1) {
-            for path in dirs.iter().map(|dir| dir.join(quarantine_dir_name(surplus))).filter(|path| path.exists()) {
-                match std::fs::remove_dir_all(&path) {
-                    Ok(()) => tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size"),
-                    Err(error) => tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory"),
-                }
-            }
-        }
+        self.prune_quarantines(&earlier);
         for dir in &dirs {
             let moving = dir.join(QUARANTINE_STAGING);
             DirBuilder::new().recursive(true).mode(0o700).create(&moving).map_err(|error| io_error_at(&moving, error))?;
@@ -178,6 +187,24 @@ impl FileDisk {
             moved.and_then(|()| sync_dir(dir)).map_err(|error| io_error_at(dir, error))?;
         }
         Ok(self.data_dir.join(quarantine_dir_name(number)))
+    }
+
+    /// Makes room for another quarantine directory. The files of an admitted disk may be the last copy of acknowledged writes, so they
+    /// are deleted only if the current disk has caught up and been admitted since.
+    fn prune_quarantines(&self, earlier: &BTreeSet<u32>) {
+        let is_superseded = was_admitted(self);
+        for surplus in earlier.iter().skip(1).rev().skip(LATEST_QUARANTINES_KEPT - 1) {
+            let paths = [&self.data_dir, &self.log_dir].map(|dir| dir.join(quarantine_dir_name(surplus)));
+            if !is_superseded && was_admitted(&ReadOnlyDisk::new(&paths[0], &paths[1])) {
+                continue;
+            }
+            for path in paths.iter().filter(|path| path.exists()) {
+                match remove_quarantine(path) {
+                    Ok(()) => tracing::warn!(path = %path.display(), "deleted an earlier quarantine directory to bound their size"),
+                    Err(error) => tracing::warn!(path = %path.display(), %error, "cannot delete an earlier quarantine directory"),
+                }
+            }
+        }
     }
 
     /// Marks the data files for quarantine at the next start.
@@ -480,6 +507,23 @@ mod tests {
             assert_eq!(kept, names);
             assert!(recovery::inspect(&both).is_ok());
         }
+    }
+
+    #[test]
+    fn pruning_keeps_the_last_admitted_copy_and_the_files_of_operators() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(dir.path(), dir.path()).unwrap();
+        let kept_after = |disks: &[bool]| {
+            for member in disks {
+                recovery::format(&disk, &FormatOptions { member: *member, ..log_model::FORMAT }).unwrap();
+                disk.quarantine().unwrap();
+            }
+            (1..9).filter(|number| dir.path().join(quarantine_dir_name(number)).join("log.0000").exists()).collect::<Vec<_>>()
+        };
+        assert_eq!(kept_after(&[true, true, false, false, false, false]), [1, 2, 5, 6]);
+        std::fs::write(dir.path().join("damaged-2/notes"), "").unwrap();
+        assert_eq!(kept_after(&[true]), [1, 6, 7]);
+        assert!(dir.path().join("damaged-2/notes").exists() && !dir.path().join("damaged-5").exists());
     }
 
     #[test]
