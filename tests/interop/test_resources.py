@@ -12,6 +12,7 @@ import shutil
 import signal
 import subprocess
 import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -148,6 +149,7 @@ def test_status_reports_a_full_tree(make_server):
     server = make_server({**SETTINGS, "limits.tree_bytes_max": 4 * MIB}).start()
     with session(server) as client:
         fill(client, 100)
+        client.set("/n0", VALUE[::-1])
     status = run("status", "--server", server.hosts, "--timeout", "10s")
     assert status.returncode == 1 and "The tree has reached its memory limit" in status.stdout, status
 
@@ -258,6 +260,43 @@ def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server
             wire.open_session(server.port, timeout_ms=40_000).close()
             opened += 1
     assert opened == limit // 2 and metric(server, "sessions_refused") == 1
+
+
+def overwrite(client: KazooClient, nodes: int, writes: int) -> None:
+    """Overwrites the nodes in turn, eight at a time, each time together with a create. No write may fail."""
+    for first in range(0, writes, 8):
+        pending = [client.set_async(f"/n{number % nodes}", VALUE[::-1]) for number in range(first, first + 8)]
+        client.create("/small", sequence=True)
+        for write in pending:
+            write.get(timeout=30)
+
+
+@needs_root
+@pytest.mark.time_limit(300)
+@pytest.mark.parametrize(
+    ("limit_mib", "nodes", "role"),
+    [(128, 90, "leader"), pytest.param(512, 400, "leader", marks=slow), pytest.param(512, 560, "follower", marks=slow)],
+)
+def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, limit_mib, nodes, role):
+    for server in ensemble.servers:
+        server.settings |= {**with_admin_port(), "snapCount": nodes}
+        server.prefix = memory_limit(limit_mib)
+        server.spawn()
+    for server in ensemble.servers:
+        ensemble.wait_until_serving(server)
+    source = next(server for server in ensemble.servers if servers.mode(server) == role)
+    with session(source) as client:
+        for number in range(nodes):
+            client.create(f"/n{number}", VALUE)
+        with urllib.request.urlopen(f"http://127.0.0.1:{source.settings['admin.serverPort']}/backup", timeout=60) as download:
+            overwrite(client, nodes, 2 * nodes)
+            (source.home / "backup").write_bytes(download.read())
+    assert "spilling the rest of a backup" in source.log()
+    verified = run("verify", source.home / "backup")
+    assert verified.returncode == 0, verified
+    assert VALUE[::-1][:100] not in (source.home / "backup").read_bytes()
+    for server in ensemble.servers:
+        assert server.alive() and list(server.data_dir.glob("snapshot.*")), server.log()
 
 
 @pytest.fixture

@@ -55,23 +55,40 @@ impl BackupSource {
     }
 
     /// Streams the batches after `after`, concatenated in wire format, until `take` returns false.
-    pub fn batches<D: Disk>(&self, disk: &D, mut after: LogPosition, mut take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
-        if after.zxid == self.position.zxid && after != self.position {
-            return Err(LogReadError::Gone);
-        }
-        while after.zxid < self.position.zxid {
-            let mut out = Vec::new();
-            for batch in feed::read(disk, &self.log, after, FEED_BYTES)? {
-                // A follower's log can extend past the last known commit.
-                if batch.position().zxid <= self.position.zxid {
-                    out.extend_from_slice(batch.bytes());
-                    after = batch.position();
-                }
-            }
-            if out.is_empty() || !take(out) {
-                break;
-            }
-        }
-        Ok(())
+    pub fn batches<D: Disk>(&self, disk: &D, after: LogPosition, take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
+        stream_batches(disk, &self.log, after, self.position, take)
     }
+
+    /// Like [`BackupSource::batches`], but releases the view first.
+    #[doc(hidden)]
+    pub fn into_batches<D: Disk>(self, disk: &D, after: LogPosition, take: impl FnMut(Vec<u8>) -> bool) -> Result<(), LogReadError> {
+        drop(self.view);
+        stream_batches(disk, &self.log, after, self.position, take)
+    }
+}
+
+fn stream_batches<D: Disk>(
+    disk: &D,
+    log: &LogReaderMap,
+    mut after: LogPosition,
+    end: LogPosition,
+    mut take: impl FnMut(Vec<u8>) -> bool,
+) -> Result<(), LogReadError> {
+    if after.zxid == end.zxid && after != end {
+        return Err(LogReadError::Gone);
+    }
+    while after.zxid < end.zxid {
+        let mut out = Vec::new();
+        for batch in feed::read(disk, log, after, FEED_BYTES)? {
+            // A follower's log can extend past the last known commit.
+            if batch.position().zxid <= end.zxid {
+                out.extend_from_slice(batch.bytes());
+                after = batch.position();
+            }
+        }
+        if out.is_empty() || !take(out) {
+            break;
+        }
+    }
+    Ok(())
 }

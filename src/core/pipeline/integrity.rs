@@ -11,6 +11,7 @@ use super::stopping::ShutdownStage;
 use super::{ClockReading, CoreControl, Pipeline, PipelineEffect, ShardMessage};
 use crate::handoff::committed::CommittedBatch;
 use crate::integrity::{Corruption, DigestMessage, DigestPoll, DigestReply, IntegrityConfig, IntegrityStats, Repair, ScrubSchedule};
+use crate::sequencer::PinPressure;
 use crate::tree::{BitFlip, TreeDamage, TreeView};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
@@ -145,7 +146,8 @@ impl Pipeline {
     /// Returns the view to scrub, if a scrub is due. Call [`TreeView::scrub`] on a background thread, then [`Pipeline::scrubbed`].
     pub fn next_scrub(&mut self, now: ClockReading) -> Option<Arc<TreeView>> {
         let may = self.begun && self.stage == ShutdownStage::Running && self.installing.is_none();
-        (may && self.integrity.schedule.start(now.ms)).then(|| self.tree.view().clone())
+        let has_memory = self.node.pinned.pressure() == PinPressure::Low;
+        (may && has_memory && self.integrity.schedule.start(now.ms)).then(|| self.tree.view().clone())
     }
 
     /// Reports the result of scrubbing the view at `zxid`.

@@ -19,7 +19,7 @@ use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, Journal, LogWriteId};
 use crate::prepare::lookups::ShardLookups;
-use crate::sequencer::{Sequencer, SequencerEffect};
+use crate::sequencer::{PinPressure, Sequencer, SequencerEffect};
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
 use falconer_wire::request::leading_path;
@@ -226,6 +226,7 @@ impl Pipeline {
         }
         self.node.begin_iteration(std::iter::from_fn(|| arrivals.next_receiving()), now.ms);
         self.node.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
+        self.release_old_versions();
         self.take_peer_events(arrivals, now);
         self.advance_shutdown(now);
         if self.stage != ShutdownStage::Leaving {
@@ -244,6 +245,19 @@ impl Pipeline {
                 self.maintain_log(now);
             }
             self.check_integrity(now);
+        }
+    }
+
+    /// Asks background jobs for their views if those pin too much memory.
+    fn release_old_versions(&mut self) {
+        match self.node.pinned.pressure() {
+            PinPressure::Low => return,
+            PinPressure::High => self.tree.view().recall_older_views(),
+            PinPressure::Exhausted => self.tree.view().revoke_older_views(),
+        }
+        if self.writing.as_ref().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed)) && self.node.pinned.take_snapshot_abort()
+        {
+            self.cancel_snapshot();
         }
     }
 
@@ -380,7 +394,9 @@ impl Pipeline {
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
         let has_come = (applied >= from_zxid || self.apply_stage.is_applying()) && from_zxid.min(applied) > floor;
-        let may = self.stage == ShutdownStage::Running && self.integrity.allows_snapshot();
+        let may = self.stage == ShutdownStage::Running
+            && self.integrity.allows_snapshot()
+            && self.node.pinned.pressure() != PinPressure::Exhausted;
         if may && has_come && self.node.serves() && self.journal.wants_snapshot() {
             self.begin_snapshot(now);
         }
@@ -514,6 +530,7 @@ impl Pipeline {
             TaskResult::SnapshotWritten(result) => {
                 if let Some(writing) = self.writing.take() {
                     self.timeline.snapshot(now.ms - writing.since_ms);
+                    self.node.pinned.on_snapshot_written();
                 }
                 self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
             }
@@ -572,7 +589,8 @@ impl Pipeline {
         let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
         let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
-        let first = [node_ms, window_ms, self.journal.deadline_ms().map(later)].into_iter().flatten().min();
+        let first =
+            [node_ms, window_ms, self.node.pinned.pause_end_ms(), self.journal.deadline_ms().map(later)].into_iter().flatten().min();
         first.map_or(tick_ms, |ms| ms.min(tick_ms))
     }
 }

@@ -3,11 +3,12 @@
 //! Each server announces its limits on every link, and the leader enforces the lowest among the members. A member that is down must
 //! apply the same writes later, so its last announcement stays in force. Release 0.1.0 announces nothing.
 
-use super::*;
-use crate::zab::ZabEffect;
+use crate::tree::TreeView;
 use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
-use falconer_wire::version;
-use std::collections::BTreeSet;
+use falconer_wire::members::Members;
+use falconer_wire::{mutant, version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
 const SNAPSHOT_EXPANSION: usize = 2;
@@ -48,109 +49,110 @@ impl MemoryLimits {
 
 /// The memory limits of this server and its peers.
 pub(super) struct EnsembleMemory {
+    server: u16,
     own: MemoryLimits,
     /// The configured limit of the tree, which `own` is below while the process is short of memory.
     configured_tree_bytes: usize,
+    /// What the rest of the process leaves for the tree and its old versions, as the host last measured it.
+    available_bytes: usize,
     /// Peers whose latest link accepts announcements.
     listeners: BTreeSet<u16>,
     peers: BTreeMap<u16, MemoryLimits>,
-    /// The memory of the tree as last reported, and whether it exceeds the limit of some member.
-    used_bytes: usize,
+    /// The memory of the tree as last reported: of its current version, and of older ones.
+    live_bytes: usize,
+    pinned_bytes: usize,
     is_full: bool,
 }
 
 impl EnsembleMemory {
-    pub fn new(tree_bytes: usize) -> EnsembleMemory {
+    pub fn new(server: u16, tree_bytes: usize) -> EnsembleMemory {
         EnsembleMemory {
+            server,
             own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED },
             configured_tree_bytes: tree_bytes,
+            available_bytes: usize::MAX,
             listeners: BTreeSet::new(),
             peers: BTreeMap::new(),
-            used_bytes: 0,
+            live_bytes: 0,
+            pinned_bytes: 0,
             is_full: false,
         }
     }
 
-    fn announcement(&self, peer: u16) -> SequencerEffect {
-        SequencerEffect::Replication(ZabEffect::Send { peer, message: self.own.encode() })
-    }
-}
-
-impl Sequencer {
-    /// Limits the memory of the old and the new tree together, while a restore or a peer's snapshot replaces the tree. Call before the
-    /// first link comes up.
     pub fn set_peak_bytes_max(&mut self, bytes: usize) {
-        self.memory.own.peak_bytes = bytes;
+        self.own.peak_bytes = bytes;
     }
 
-    /// Returns false if the current tree must be freed before a snapshot of this size is loaded.
-    pub(crate) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
-        let (needed, max) = ((snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION), self.memory.own.peak_bytes);
+    /// Whether the current version of the tree exceeds the limit of some member.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns the memory that is left for old versions: the unused part of the tree's limit, and a third of that limit from the clients' share.
+    pub fn spare_bytes(&self) -> usize {
+        let with_clients = self.configured_tree_bytes.saturating_add(self.configured_tree_bytes / 3);
+        with_clients.min(self.own.peak_bytes).min(self.available_bytes).saturating_sub(self.live_bytes)
+    }
+
+    pub fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
+        let (needed, max) = ((snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION), self.own.peak_bytes);
         tree_bytes.saturating_add(needed) <= max || tree_bytes < max / WORTH_FREEING_DIVISOR
     }
 
-    /// Announces this server's limits on a new link, and forgets those of the peer's previous run.
-    pub(super) fn announce_memory(&mut self, peer: u16, version: u16) {
-        self.memory.peers.remove(&peer);
-        self.memory.listeners.remove(&peer);
-        if version >= version::LINK_EXTENSIONS && self.memory.own != MemoryLimits::UNLIMITED {
-            self.memory.listeners.insert(peer);
-            self.effects.push_back(self.memory.announcement(peer));
-        }
+    /// Forgets the limits of the peer's previous run, and returns the announcement to send on the new link.
+    pub fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
+        self.peers.remove(&peer);
+        self.listeners.remove(&peer);
+        (version >= version::LINK_EXTENSIONS && self.own != MemoryLimits::UNLIMITED).then(|| {
+            self.listeners.insert(peer);
+            self.own.encode()
+        })
     }
 
-    /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
-    pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
-        let memory = &mut self.memory;
-        let (old, new) = (memory.own.tree_bytes, bytes.min(memory.configured_tree_bytes));
-        if new == old {
-            return;
-        }
-        if old == memory.configured_tree_bytes {
-            tracing::warn!(tree_limit_mib = new >> 20, "the process is short of memory; lowering the limit of the tree");
-        } else if new == memory.configured_tree_bytes {
-            tracing::info!(tree_limit_mib = new >> 20, "the limit of the tree is back at its configured value");
-        }
-        memory.own.tree_bytes = new;
-        self.effects.extend(memory.listeners.iter().map(|peer| memory.announcement(*peer)));
-    }
-
-    /// Whether writes that could grow the tree are rejected for lack of memory on some member.
-    pub fn is_tree_full(&self) -> bool {
-        self.memory.is_full
-    }
-
-    pub(super) fn on_memory_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {
-        self.memory.peers.insert(peer, MemoryLimits::decode(fields)?);
+    pub fn on_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {
+        self.peers.insert(peer, MemoryLimits::decode(fields)?);
         Ok(())
     }
 
-    /// Returns the lowest value of a limit among this server and the members, and the server that has it.
-    fn lowest(&self, limit: fn(&MemoryLimits) -> usize) -> (usize, u16) {
-        let is_member = |peer: u16| self.lists.membership().is_some_and(|members| members.get(peer).is_some());
-        let peers = self.memory.peers.iter().filter(|(peer, _)| is_member(**peer));
-        let own = (limit(&self.memory.own), self.server());
-        peers.map(|(peer, limits)| (limit(limits), *peer)).fold(own, Ord::min)
+    /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to send.
+    pub fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
+        self.available_bytes = bytes;
+        let (old, new) = (self.own.tree_bytes, bytes.min(self.configured_tree_bytes));
+        if new == old {
+            return Vec::new();
+        }
+        if old == self.configured_tree_bytes {
+            tracing::warn!(tree_limit_mib = new >> 20, "the process is short of memory; lowering the limit of the tree");
+        } else if new == self.configured_tree_bytes {
+            tracing::info!(tree_limit_mib = new >> 20, "the limit of the tree is back at its configured value");
+        }
+        self.own.tree_bytes = new;
+        self.listeners.iter().map(|peer| (*peer, self.own.encode())).collect()
     }
 
-    pub(super) fn check_memory_limit(&mut self, bytes: usize) {
-        self.memory.used_bytes = bytes;
-        let (max, server) = self.lowest(|limits| limits.tree_bytes);
-        match std::mem::replace(&mut self.memory.is_full, bytes > max) {
-            false if bytes > max => {
-                tracing::warn!(tree_mib = bytes >> 20, server, "tree memory exceeds limits.tree_bytes_max; only deletes are accepted");
-            }
-            true if bytes <= max => tracing::info!(tree_mib = bytes >> 20, "tree memory is below its limit; writes are accepted again"),
+    /// Returns the lowest value of a limit among this server and the members, and the server that has it.
+    fn lowest(&self, members: Option<&Members>, limit: fn(&MemoryLimits) -> usize) -> (usize, u16) {
+        let is_member = |peer: u16| members.is_some_and(|members| members.get(peer).is_some()) || mutant!(RemovedServerLimitsTree);
+        let peers = self.peers.iter().filter(|(peer, _)| is_member(**peer));
+        peers.map(|(peer, limits)| (limit(limits), *peer)).fold((limit(&self.own), self.server), Ord::min)
+    }
+
+    pub fn on_applied(&mut self, live_bytes: usize, pinned_bytes: usize, members: Option<&Members>) {
+        (self.live_bytes, self.pinned_bytes) = (live_bytes, pinned_bytes);
+        let (max, server) = self.lowest(members, |limits| limits.tree_bytes);
+        let (tree_mib, is_full) = (live_bytes >> 20, live_bytes + if mutant!(PinnedVersionsFillTree) { pinned_bytes } else { 0 } > max);
+        match (std::mem::replace(&mut self.is_full, is_full), is_full) {
+            (false, true) => tracing::warn!(tree_mib, server, "tree memory exceeds limits.tree_bytes_max; rejecting writes that grow it"),
+            (true, false) => tracing::info!(tree_mib, "tree memory is below its limit; writes are accepted again"),
             _ => {}
         }
     }
 
-    /// Returns whether every member can build the tree that `session` has staged, next to the current one.
-    pub(super) fn can_afford_replacement(&self, state: &TreeView, session: i64) -> bool {
-        // Proposals that are not applied yet may be further parts.
-        let pending = self.proposals.unpublished_bytes();
-        let needed = self.memory.used_bytes + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
-        let (max, server) = self.lowest(|limits| limits.peak_bytes);
+    /// Returns whether every member can build the tree that `session` has staged, next to the current one. `pending`: the size of the
+    /// proposals that are not applied yet, which may be further parts.
+    pub fn can_afford_replacement(&self, state: &TreeView, session: i64, pending: usize, members: Option<&Members>) -> bool {
+        let needed = self.live_bytes + self.pinned_bytes + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
+        let (max, server) = self.lowest(members, |limits| limits.peak_bytes);
         if needed > max {
             tracing::warn!(
                 server,

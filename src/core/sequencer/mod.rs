@@ -17,6 +17,7 @@ mod members;
 mod memory;
 mod owners;
 mod pacing;
+mod pinned;
 mod proposals;
 mod replacement;
 mod replication;
@@ -29,6 +30,7 @@ pub use config::{ReapConfig, SequencerConfig, SequencerQueueLimits};
 pub use local::LocalSessionConfig;
 pub use members::MembersConfig;
 pub use memory::MemoryLimits;
+pub(crate) use pinned::{PinPressure, PinnedBudget};
 pub use server_lists::{ListAnnouncement, PendingListChange};
 pub use validation::{ValidationJob, ValidationResult};
 
@@ -115,6 +117,7 @@ pub struct Sequencer {
     validation: Option<ValidationState>,
     pacing: LargeTxnPacing,
     memory: EnsembleMemory,
+    pub(crate) pinned: PinnedBudget,
     next_reap_ms: u64,
 
     // Requests in flight.
@@ -167,7 +170,8 @@ impl Sequencer {
             proposals: Proposals::new(tail),
             validation: None,
             pacing: LargeTxnPacing::Free,
-            memory: EnsembleMemory::new(config.tree_bytes_max),
+            memory: EnsembleMemory::new(config.zab.server, config.tree_bytes_max),
+            pinned: PinnedBudget::default(),
             next_reap_ms: now_ms + config.reap.interval_ms,
             parked: ParkedRequests::default(),
             forwarded: ForwardedRequests::default(),
@@ -421,7 +425,7 @@ impl Sequencer {
         self.owners.on_applied(zxid);
         self.advance_epoch(state, now_ms, wall_ms);
         self.resolve_aborted_transfer();
-        self.check_memory_limit(memory_bytes);
+        self.account_memory(state, memory_bytes, now_ms);
         self.unpark(state, now_ms, wall_ms);
     }
 
@@ -546,6 +550,36 @@ impl Sequencer {
         self.expiry == ExpiryBacklog::More
     }
 
+    // ---- memory
+
+    /// Limits the memory of the tree together with its old versions, or with a new tree while a restore or a peer's snapshot replaces it.
+    /// Call before the first link comes up.
+    pub fn set_peak_bytes_max(&mut self, bytes: usize) {
+        self.memory.set_peak_bytes_max(bytes);
+    }
+
+    /// Keeps the tree within `bytes` as well as its configured limit, and announces a change.
+    pub(crate) fn cap_tree_bytes(&mut self, bytes: usize) {
+        self.memory.set_available_bytes(bytes).into_iter().for_each(|(peer, message)| self.send_to_peer(peer, message));
+    }
+
+    /// Whether writes that could grow the tree are rejected for lack of memory on some member.
+    pub fn is_tree_full(&self) -> bool {
+        self.memory.is_full()
+    }
+
+    /// Returns false if the current tree must be freed before a snapshot of this size is loaded.
+    pub(crate) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
+        self.memory.can_load_beside(tree_bytes, snapshot_bytes)
+    }
+
+    fn account_memory(&mut self, state: &TreeView, memory_bytes: usize, now_ms: u64) {
+        let (live_bytes, pinned_bytes) = (memory_bytes.saturating_sub(state.pinned_bytes()), state.pinned_bytes());
+        self.memory.on_applied(live_bytes, pinned_bytes, self.lists.membership());
+        // Even without a background job, the writes in flight pin what they replace.
+        self.pinned.update(live_bytes, pinned_bytes, self.memory.spare_bytes().max(self.config.waiting.proposed_bytes_max), now_ms);
+    }
+
     // ---- proposals
 
     /// Returns whether transactions may be proposed.
@@ -634,7 +668,12 @@ impl Sequencer {
 
     /// Returns the next batch for the log. Call when the log is ready for one.
     pub fn next_batch(&mut self) -> Option<Batch> {
-        self.proposals.pop_ahead().or_else(|| if self.leadership.is_here() { self.proposals.pop(&self.zab) } else { self.zab.next_batch() })
+        if self.proposals.first_ahead().is_some() || self.pinned.pause_end_ms().is_some() {
+            return self.proposals.pop_ahead();
+        }
+        let batch = if self.leadership.is_here() { self.proposals.pop(&self.zab) } else { self.zab.next_batch() }?;
+        self.pinned.charge(batch.bytes().len());
+        Some(batch)
     }
 
     /// Returns the next batch if it is already closed and its frame is at most `bytes` long.
@@ -660,9 +699,10 @@ impl Sequencer {
     fn send_ahead(&mut self, now_ms: u64) {
         let alone = self.zab.is_alone();
         let follows_up = |zab: &Zab| zab.appended().zxid <= zab.committed() && !zab.disk_lags();
-        while self.leadership.is_here() && !alone && follows_up(&self.zab) {
+        while self.leadership.is_here() && !alone && follows_up(&self.zab) && self.pinned.pause_end_ms().is_none() {
             let Some(batch) = self.proposals.send_ahead(&self.zab) else { return };
             falconer_wire::mark!("batch replicated before the leader logs it");
+            self.pinned.charge(batch.bytes().len());
             self.zab.log_took(batch);
             self.drain_zab_effects(now_ms);
         }

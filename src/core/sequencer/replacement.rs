@@ -19,7 +19,7 @@ impl Sequencer {
         if self.zab.version() < version::IDENTITIES_AND_TREES {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::UNIMPLEMENTED });
         }
-        if !self.can_afford_replacement(state, session) {
+        if !self.memory.can_afford_replacement(state, session, self.proposals.unpublished_bytes(), self.lists.membership()) {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::SYSTEM_ERROR });
         }
         self.proposals.close(&self.zab);

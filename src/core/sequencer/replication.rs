@@ -4,7 +4,7 @@
 use super::waiting::ParkedRequest;
 use super::*;
 use crate::handoff::message::op;
-use crate::zab::message::{ForwardResponseCode, PeerDecodeError, PeerMessage};
+use crate::zab::message::{EncodedPeerMessage, ForwardResponseCode, PeerDecodeError, PeerMessage};
 use crate::zab::voters::members_in;
 use crate::zab::watermarks::AckWatermark;
 use crate::zab::{RoleChange, ZabEffect};
@@ -87,10 +87,8 @@ impl Sequencer {
 
     /// Reports a new connection to `peer`, which supports protocol versions up to `version`.
     pub fn peer_up(&mut self, peer: u16, version: u16, now_ms: u64) {
-        if let Some(message) = self.lists.on_peer_up(peer, version) {
-            self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer, message }));
-        }
-        self.announce_memory(peer, version);
+        let announcements = [self.lists.on_peer_up(peer, version), self.memory.on_peer_up(peer, version)];
+        announcements.into_iter().flatten().for_each(|message| self.send_to_peer(peer, message));
         self.zab.peer_up(peer, version, now_ms);
         self.drain_zab_effects(now_ms);
     }
@@ -126,7 +124,7 @@ impl Sequencer {
                 };
             }
             None if fields.first() == Some(&MemoryLimits::KIND) => {
-                return self.on_memory_announcement(peer, fields).map_or_else(|bad| self.bad_peer(peer, &bad), Some);
+                return self.memory.on_announcement(peer, fields).map_or_else(|bad| self.bad_peer(peer, &bad), Some);
             }
             None if fields == [crate::zab::message::LARGE_REQUEST] => {
                 self.zab.on_large_request(now_ms);
@@ -154,6 +152,10 @@ impl Sequencer {
         }
         self.drain_zab_effects(now_ms);
         Some(())
+    }
+
+    pub(super) fn send_to_peer(&mut self, peer: u16, message: EncodedPeerMessage) {
+        self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer, message }));
     }
 
     fn bad_peer(&self, peer: u16, why: &dyn std::fmt::Display) -> Option<()> {
@@ -281,7 +283,7 @@ impl Sequencer {
                 }
             };
             if let Some(message) = self.zab.answer(&origin, after, code) {
-                self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer: server, message }));
+                self.send_to_peer(server, message);
             }
         }
         // During a commit, `publish` releases the tentative responses up to the batch's zxid.
@@ -319,7 +321,7 @@ impl Sequencer {
         }
         self.send_ahead(now_ms);
         for (peer, message) in self.lists.announce(self.zab.logged_members()) {
-            self.effects.push_back(SequencerEffect::Replication(ZabEffect::Send { peer, message }));
+            self.send_to_peer(peer, message);
         }
         self.zab.flush(now_ms);
         self.drain_zab_effects(now_ms);

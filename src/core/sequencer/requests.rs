@@ -128,7 +128,7 @@ impl Sequencer {
         if submit.body.len() > falconer_wire::limits::FRAME_BYTES_BASIC_MAX && self.zab.version() < version::LARGE_TRANSACTIONS {
             return self.respond(origin, SequencerResponse::Refused { code: Code::BAD_ARGUMENTS });
         }
-        if (self.zab.lacks_disk_space() || self.is_tree_full()) && grows(submit) {
+        if self.zab.lacks_disk_space() && grows(submit) || self.is_tree_full() && grows(submit) && !only_overwrites(submit, state) {
             return self.respond(origin, SequencerResponse::Refused { code: Code::SYSTEM_ERROR });
         }
         match submit.opcode {
@@ -314,14 +314,30 @@ fn session_id(server: u16, zxid: Zxid, is_taken: impl Fn(i64) -> bool) -> i64 {
 /// Returns whether a request is rejected while memory or disk space is short. No remedy is: a client needs a session to delete nodes,
 /// and a reconfig to remove the server that is short.
 fn grows(submit: &SubmitRequest<'_>) -> bool {
-    let shrinks = |opcode| matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CHECK);
     match submit.opcode {
         op::CREATE_SESSION | op::ATTACH_SESSION | opcode::CLOSE_SESSION | op::FORGET => false,
-        LEAD | op::LEADS | opcode::RECONFIG | opcode::SYNC | op::BARRIER => false,
+        opcode::RECONFIG => mutant!(ReconfigCountsAsGrowth),
+        LEAD | op::LEADS | opcode::SYNC | op::BARRIER => false,
         opcode::MULTI => {
             !matches!(Request::decode(submit.opcode, submit.body), Ok(Request::Multi(ops)) if ops.iter().all(|op| shrinks(op.opcode())))
         }
         opcode => !shrinks(opcode),
+    }
+}
+
+fn shrinks(opcode: i32) -> bool {
+    matches!(opcode, opcode::DELETE | REMOVE_RECURSIVE | TRY_REMOVE | opcode::CHECK)
+}
+
+/// Returns whether a request needs disk space but no memory: it leaves no node with more data than that node has in `state`.
+fn only_overwrites(submit: &SubmitRequest<'_>, state: &TreeView) -> bool {
+    let fits = |request: &Request<'_>| match request {
+        Request::SetData { path, data, .. } => data.map_or(0, <[u8]>::len) <= state.find(path).map_or(0, |node| node.data_bytes()),
+        request => shrinks(request.opcode()),
+    };
+    match Request::decode(submit.opcode, submit.body) {
+        Ok(Request::Multi(ops)) => ops.iter().all(|op| fits(&op)),
+        request => request.is_ok_and(|request| fits(&request)),
     }
 }
 

@@ -209,8 +209,9 @@ pub(super) struct Heap {
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
     unreachable: Vec<HeapHandle>,
     used_words: usize,
-    /// Payload words of objects that are retired but not yet freed.
+    /// Payload words of objects that are retired but not yet freed, and their number.
     garbage_words: usize,
+    garbage_objects: usize,
     /// Words freed since the last compaction check.
     freed_words: usize,
     /// The last check found waste that is worth compacting only when the server is idle.
@@ -243,6 +244,7 @@ impl Heap {
             unreachable: Vec::new(),
             used_words: 0,
             garbage_words: 0,
+            garbage_objects: 0,
             freed_words: 0,
             awaits_idle: false,
         }
@@ -262,6 +264,11 @@ impl Heap {
     /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
         self.used_words * 8
+    }
+
+    /// Returns the size of the objects that only older versions reach, with their headers.
+    pub(super) fn garbage_bytes(&self) -> usize {
+        (self.garbage_words + self.garbage_objects) * 8
     }
 
     /// Returns whether more objects or chunks are waiting to be freed than the few that every version leaves behind.
@@ -511,6 +518,7 @@ impl Heap {
         self.building += 1;
         let mem = HeapRef { base: self.region.base, life: PhantomData };
         self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
+        self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
         while let Some(handle) = self.unreachable.pop() {
             if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
                 self.mem().prefetch_for_write(self.unreachable[ahead], 1);

@@ -28,6 +28,7 @@ mod nodes;
 mod ordered;
 pub mod owner;
 pub mod path;
+mod pinned;
 mod prefetch;
 mod quota;
 #[cfg(test)]
@@ -160,7 +161,7 @@ impl TreeState {
             data_bytes: 0,
             skipped: 0,
         };
-        let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root };
+        let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root, pinned: Default::default() };
         let (reap, long_data, hints, create_run, pending_stats, unindexed) = Default::default();
         TreeState {
             heap,
@@ -191,8 +192,11 @@ impl TreeState {
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
         self.settle();
+        let reader = self.heap.publish();
+        self.view.pinned.bytes = self.heap.garbage_bytes();
         Arc::new(TreeView {
-            reader: self.heap.publish(),
+            reader,
+            pinned: self.view.pinned.clone(),
             acls: self.view.acls.clone(),
             quotas: self.view.quotas.clone(),
             root: self.view.root,

@@ -38,6 +38,7 @@ pub struct TreeView {
     pub(super) acls: AclLists,
     pub(super) quotas: quota::Quotas,
     pub(super) root: TreeRoot,
+    pub(super) pinned: super::pinned::PinnedVersions,
 }
 
 /// A reference to a znode in a [`TreeView`].
@@ -461,7 +462,13 @@ mod tests {
         apply(&mut state, vec![create("/d".into(), vec![], 1)]);
         apply(&mut state, (0..SAME).map(|i| create(format!("/d/same-{i}"), vec![0; 4], i + 1)).collect());
         let held = state.publish();
-        let not_held = TreeView { reader: state.heap.own_reader(), acls: held.acls.clone(), quotas: held.quotas.clone(), root: held.root };
+        let not_held = TreeView {
+            reader: state.heap.own_reader(),
+            acls: held.acls.clone(),
+            quotas: held.quotas.clone(),
+            root: held.root,
+            pinned: held.pinned.clone(),
+        };
         let look = |view: &TreeView| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)));
         (1..10).for_each(|version| {
             next(&mut state, version);

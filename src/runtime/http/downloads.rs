@@ -2,7 +2,11 @@
 //! a few hundred KiB of memory and does not involve the shards.
 //!
 //! An error after the response has started aborts the connection, so that a partial backup never looks complete. A client that stops
-//! reading times out, because the download keeps an old version of the tree in memory. Every download that has content is audited.
+//! reading times out. Every download that has content is audited.
+//!
+//! A full backup pins an old version of the tree. If that version is recalled, the rest of the backup is spilled to disk.
+
+mod spill;
 
 use super::Outcome;
 use super::guard::Call;
@@ -18,20 +22,22 @@ use falconer_core::log::disk::Disk;
 use falconer_core::log::feed::{self, LogReadError};
 use falconer_core::log::snapshot;
 use falconer_core::pipeline::BackupSource;
-use falconer_core::tree::path;
+use falconer_core::tree::{TreeView, path};
 use falconer_core::zookeeper::write_snapshot;
 use falconer_wire::batch::LogPosition;
-use falconer_wire::limits::FEED_BYTES;
+use falconer_wire::limits::{FEED_BYTES, SEGMENT_BYTES};
 use falconer_wire::request::Request;
 use falconer_wire::zxid::Zxid;
 use hyper::body::{Body, Bytes, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use spill::SpillFile;
 use std::io::{self, Write};
+use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -41,12 +47,16 @@ const DOWNLOADS_MAX: usize = 4;
 /// Maximum number of chunks buffered per download.
 const CHUNKS_MAX: usize = 2;
 const CHUNK_BYTES: usize = 256 << 10;
+/// Approximate size of a node in a snapshot, without its path and data.
+const SNAPSHOT_BYTES_PER_NODE: u64 = 80;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed for a quorum to confirm a sync.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC_SESSION_MS: u32 = 10_000;
 /// How long a client may stall before its download is abandoned.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a download that waits for its client checks whether its view is recalled.
+const RECALL_CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// An error that aborts a response.
 #[derive(Debug, thiserror::Error)]
@@ -91,18 +101,64 @@ struct ChunkSender {
 
 impl ChunkSender {
     /// Sends a chunk. Returns false if the client has disconnected or stalled.
-    fn send_chunk(&self, piece: DownloadChunk) -> bool {
-        self.runtime.block_on(self.to.send_timeout(piece, STALL_TIMEOUT)).is_ok()
-    }
-
     fn send_bytes(&self, bytes: Vec<u8>) -> bool {
-        self.send_chunk(Ok(bytes.into()))
+        self.runtime.block_on(self.to.send_timeout(Ok(bytes.into()), STALL_TIMEOUT)).is_ok()
     }
 }
 
-impl Write for ChunkSender {
+/// Sends what is encoded from a view. Until the view is recalled, the client sets the pace.
+struct ViewSender<'a> {
+    sender: &'a ChunkSender,
+    view: Weak<TreeView>,
+    spill_dir: &'a Path,
+    spill: Option<SpillFile>,
+}
+
+impl ViewSender<'_> {
+    fn send(&mut self, chunk: Vec<u8>) -> io::Result<()> {
+        let ChunkSender { to, runtime } = self.sender;
+        if self.view.upgrade().is_some_and(|view| view.is_revoked()) {
+            return Err(io::Error::other("writes have replaced more of the tree than fits in memory beside the backup"));
+        }
+        let stalled_at = Instant::now() + STALL_TIMEOUT;
+        while !to.is_closed() && Instant::now() < stalled_at {
+            if let Some(spill) = &mut self.spill {
+                spill.push(&chunk)?;
+                // The client must not time out while a large tree is spilled.
+                if let Ok(permit) = to.try_reserve()
+                    && let Some(next) = spill.pop()?
+                {
+                    permit.send(Ok(next.into()));
+                }
+                return Ok(());
+            } else if let Some(view) = self.view.upgrade().filter(|view| view.is_recalled()) {
+                tracing::info!(zxid = %view.applied(), "spilling the rest of a backup to disk, to free the memory that it pins");
+                // The next snapshot and the log must still fit.
+                let snapshot_bytes = view.data_bytes() + view.node_count() as u64 * SNAPSHOT_BYTES_PER_NODE;
+                self.spill = Some(SpillFile::create(self.spill_dir, snapshot_bytes + 2 * SEGMENT_BYTES as u64)?);
+            } else if let Ok(Ok(permit)) = runtime.block_on(async { timeout(RECALL_CHECK_EVERY, to.reserve()).await }) {
+                permit.send(Ok(chunk.into()));
+                return Ok(());
+            }
+        }
+        Err(io::ErrorKind::BrokenPipe.into())
+    }
+
+    /// Sends the spilled part. Call once the view is dropped.
+    fn finish(self) -> io::Result<()> {
+        let Some(mut spill) = self.spill else { return Ok(()) };
+        while let Some(chunk) = spill.pop()? {
+            if !self.sender.send_bytes(chunk) {
+                return Err(io::ErrorKind::BrokenPipe.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Write for ViewSender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.send_bytes(bytes.to_vec()) { Ok(bytes.len()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+        self.send(bytes.to_vec()).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -173,7 +229,7 @@ pub async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
     let size = if what == AdminDownload::ZooKeeper { Some(downloads.size(&source).await?) } else { None };
     let (to, mut more) = mpsc::channel(CHUNKS_MAX);
     let (sender, disk) = (ChunkSender { to, runtime: Handle::current() }, downloads.disk.clone());
-    spawn(move || produce(what, source, &disk, sender))?;
+    spawn(move || produce(what, source, &disk, &sender))?;
     // An error before the first chunk can still be reported with a status code.
     let first = match more.recv().await {
         Some(Err(DownloadError(why))) => return Err(HttpResponse::text(if why == GONE { 410 } else { 500 }, why + "\n")),
@@ -261,29 +317,45 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), HttpResponse> {
 }
 
 /// Produces a download. Runs on the download's thread.
-fn produce(what: AdminDownload, source: BackupSource, disk: &FileDisk, mut sender: ChunkSender) {
-    match what {
-        AdminDownload::Snapshot => source.snapshot(|piece| sender.send_bytes(piece)),
-        AdminDownload::Past => {
-            if let Err(why) = send_oldest_snapshot(&source, disk, &sender) {
-                sender.send_chunk(Err(DownloadError(why)));
+fn produce(what: AdminDownload, source: BackupSource, disk: &FileDisk, sender: &ChunkSender) {
+    let result = match what {
+        AdminDownload::Snapshot | AdminDownload::ZooKeeper => send_tree(what, source, disk, sender).map_err(|error| {
+            if error.kind() != io::ErrorKind::BrokenPipe {
+                tracing::warn!(%error, "aborting a backup");
             }
-        }
-        AdminDownload::Changes { after } => {
-            if let Err(error) = source.batches(disk, after, |piece| sender.send_bytes(piece)) {
-                let why = if error == LogReadError::Gone { GONE.to_owned() } else { error.to_string() };
-                sender.send_chunk(Err(DownloadError(why)));
-            }
-        }
-        AdminDownload::ZooKeeper => {
-            // Fails only if the client has disconnected or stalled.
-            let _ = write_snapshot(&source.view, &mut sender);
-        }
+            error.to_string()
+        }),
+        AdminDownload::Past => send_oldest_snapshot(source, disk, sender),
+        AdminDownload::Changes { after } => source
+            .into_batches(disk, after, |chunk| sender.send_bytes(chunk))
+            .map_err(|error| if error == LogReadError::Gone { GONE.to_owned() } else { error.to_string() }),
+    };
+    if let Err(why) = result {
+        // Without a timeout: a client that resumes later must not see a regular end. Fails only if the connection is closed.
+        let _ = sender.to.blocking_send(Err(DownloadError(why)));
     }
 }
 
+/// Sends the whole tree, in Falconer's format or in ZooKeeper's.
+fn send_tree(what: AdminDownload, source: BackupSource, disk: &FileDisk, sender: &ChunkSender) -> io::Result<()> {
+    let mut sender = ViewSender { sender, view: Arc::downgrade(&source.view), spill_dir: disk.dirs().0, spill: None };
+    if what == AdminDownload::ZooKeeper {
+        write_snapshot(&source.view, &mut sender)?;
+        drop(source);
+    } else {
+        let mut result = Ok(());
+        source.snapshot(|chunk| {
+            result = sender.send(chunk);
+            result.is_ok()
+        });
+        result?;
+    }
+    sender.finish()
+}
+
 /// Sends the oldest snapshot file from which the log is complete. Sends nothing if the log starts at the empty tree.
-fn send_oldest_snapshot(source: &BackupSource, disk: &FileDisk, sender: &ChunkSender) -> Result<(), String> {
+fn send_oldest_snapshot(source: BackupSource, disk: &FileDisk, sender: &ChunkSender) -> Result<(), String> {
+    drop(source.view);
     if source.log_base == LogPosition::default() {
         return Ok(());
     }

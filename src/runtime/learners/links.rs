@@ -13,12 +13,14 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Limit of one learner's send queue. A learner reads nothing while it loads its snapshot.
 const QUEUE_BYTES_MAX: usize = 256 << 20;
 /// Write timeout. It is long because a learner also reads nothing while it saves its snapshot.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a learner may block the transfer of a view that is recalled.
+const RECALLED_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum wait at shutdown for a learner's queue to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -121,11 +123,39 @@ fn send(mut to: &TcpStream, pieces: &mpsc::Receiver<ZkLearnerOutput>, queued_byt
             ZkLearnerOutput::Tree(view) => {
                 // A learner takes no part in digest comparisons, so it would keep a corrupt copy.
                 view.scrub().map_err(io::Error::other)?;
-                write_streamed(&view, to)?;
+                to.set_write_timeout(Some(RECALLED_WRITE_TIMEOUT))?;
+                write_streamed(&view, ViewWriter { to, view: &view })?;
+                to.set_write_timeout(Some(WRITE_TIMEOUT))?;
             }
         }
     }
     Ok(())
+}
+
+/// Writes a snapshot to a learner, unless its view pins too much memory. The learner then reconnects and gets a newer one.
+struct ViewWriter<'a> {
+    to: &'a TcpStream,
+    view: &'a TreeView,
+}
+
+impl Write for ViewWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (started, mut must_release) = (Instant::now(), self.view.is_revoked());
+        while !must_release {
+            match self.to.write(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && started.elapsed() < WRITE_TIMEOUT => {
+                    must_release = self.view.is_recalled()
+                }
+                result => return result,
+            }
+        }
+        tracing::warn!("closing the connection of a ZooKeeper learner: its snapshot pins too much memory");
+        Err(io::ErrorKind::OutOfMemory.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
 }
 
 /// Forwards packets until the connection ends, and returns the reason.

@@ -307,13 +307,15 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
     };
     let count = (0..100).take_while(|n| grow(&mut server, *n) == Code::OK).count();
     assert!((15..=21).contains(&count), "{count} nodes of 100 kB in 2 MiB");
+    // What a backup pins does not count.
+    let _backup = server.pipeline.backup_source();
     // A client can still create a session in order to delete nodes.
     let other = server.session(1);
-    assert_eq!(server.err(other, &set(&path(0), -1)), Code::SYSTEM_ERROR);
+    for (bytes, code) in [(100_001, Code::SYSTEM_ERROR), (100_000, Code::OK)] {
+        assert_eq!(server.err(other, &Request::SetData { path: "/n0".into(), data: Some(&vec![1; bytes]), version: -1 }), code);
+    }
     assert_eq!(server.err(other, &get(&path(0), false)), Code::OK);
     (0..5).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
-    // Later changes free the memory, once no view holds the deleted nodes.
-    (5..15).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
     assert_eq!(grow(&mut server, 0), Code::OK);
 }
 
