@@ -228,7 +228,7 @@ impl SimRequest {
             self,
             SimRequest::Delete { .. } | SimRequest::TryRemove { .. } | SimRequest::RemoveRecursive { .. } | SimRequest::CloseSession
         );
-        self.is_write() && !shrinks
+        self.is_write() && !shrinks && !matches!(self, SimRequest::Reconfig(_))
     }
 
     /// Appends the whole frame: length, xid, opcode, record.

@@ -1,7 +1,8 @@
-//! Scenarios in which an operator makes one mistake on one machine. The other servers must keep their votes and their data (M1, M2).
+//! Scenarios in which an operator makes one mistake on one machine. The other servers must keep their votes and their data, and keep
+//! committing (M1 to M3).
 
 use crate::plan::{SimFault, SimPlan};
-use crate::scenario::plain_ensemble;
+use crate::scenario::{Scenario, plain_ensemble};
 use crate::server_list::SimServerList;
 use falconer_core::testing::random::SimRng;
 
@@ -9,8 +10,20 @@ pub(crate) fn one_mistake(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, 3);
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
     let at_ms = 600 + rng.below(300) as u64;
-    let end_ms = rng.pick(&[wrong_file, wrong_file_during_growth, original_file_on_empty_disk, duplicate_id])(plan, rng, at_ms);
+    let mistake = *rng.pick(&[wrong_file, wrong_file_during_growth, original_file_on_empty_disk, duplicate_id]);
+    let end_ms = if plan.seed % 5 == 3 { low_limit(plan, rng, at_ms) } else { mistake(plan, rng, at_ms) };
     plan.duration_ms = end_ms + 1000;
+}
+
+/// Whether `plan` is one of these scenarios, on a fast network.
+pub(crate) fn has_one_mistake(plan: &SimPlan) -> bool {
+    let is_mistake = |(_, fault): &(u64, SimFault)| match *fault {
+        SimFault::StaleConfig { .. } | SimFault::Replace { .. } | SimFault::Shortage { for_ms: 0, .. } => true,
+        SimFault::EditList { server, list, .. } => !list.has(server),
+        _ => false,
+    };
+    let is_slow = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::SlowNetwork { .. });
+    plan.story == Some(Scenario::EditedList) && plan.faults.iter().any(is_mistake) && !plan.faults.iter().any(is_slow)
 }
 
 fn voters(count: u16) -> SimServerList {
@@ -58,4 +71,13 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
         plan.schedule_fault(at_ms + 1200 + 300 * step, *rng.pick(&faults));
     }
     at_ms + 2100
+}
+
+/// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps removing and adding servers.
+fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
+    (plan.observers, plan.reconfigures, plan.tight, plan.snapshot_txns) = (1, true, false, 15);
+    plan.schedule_fault(at_ms, SimFault::Shortage { server: 4, for_ms: 0 });
+    plan.schedule_fault(at_ms, SimFault::SlowDisk { server: 4, factor: *rng.pick(&[30, 100]), for_ms: 600 });
+    plan.schedule_fault(at_ms + 600, SimFault::Kill { server: 4, down_ms: 300 });
+    at_ms + 600
 }

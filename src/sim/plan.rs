@@ -51,6 +51,7 @@ pub enum SimFault {
     /// The disk is full.
     DiskFull { server: u16, for_ms: u64 },
     /// Writes, including overwrites, fail for lack of descriptors, memory or disk space. The process must not exit.
+    /// With a duration of 0, the server instead has a low limit on its tree for the whole run.
     Shortage { server: u16, for_ms: u64 },
     /// Bits flip on the disk; `pick` chooses which.
     Rot { server: u16, pick: u32 },
@@ -261,7 +262,7 @@ impl SimPlan {
         // A faulty observer must not be promoted to a voter.
         plan.reconfigures &= !plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::Lie { .. }));
         // With a full disk, a rejected request cannot be distinguished from a waiting one.
-        let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. }));
+        let refuses = plan.faults.iter().any(|(_, fault)| matches!(fault, SimFault::DiskFull { .. } | SimFault::Shortage { .. }));
         plan.linearizable_reads = rng.chance(20) && !refuses;
         // A separate generator keeps the seeds that detect known bugs valid.
         plan.stop_in_order(&mut SimRng::new(seed ^ 0x5709));
@@ -299,6 +300,11 @@ impl SimPlan {
     /// Returns the server list that an operator rolls out during the run.
     pub(crate) fn edited_list(&self) -> Option<SimServerList> {
         self.faults.iter().find_map(|(_, fault)| if let SimFault::EditList { list, .. } = fault { Some(*list) } else { None })
+    }
+
+    /// Returns the server whose tree has a low limit.
+    pub(crate) fn limited_server(&self) -> Option<u16> {
+        self.faults.iter().find_map(|(_, fault)| if let SimFault::Shortage { server, for_ms: 0 } = fault { Some(*server) } else { None })
     }
 
     fn roll_faults(&mut self, rng: &mut SimRng) {

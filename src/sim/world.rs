@@ -38,6 +38,7 @@ mod duplicate;
 mod effects;
 mod faults;
 mod flips;
+mod majority;
 mod operator;
 mod peer_links;
 mod quota;
@@ -210,6 +211,8 @@ pub struct World {
     /// Observers that have sent faulty messages. Their disconnects are not violations.
     liars: BTreeSet<u16>,
     slow_progress: slowness::SlowProgress,
+    /// Set if the only faults are one mistake and short restarts.
+    majority_progress: Option<majority::MajorityProgress>,
     poison: operator::Poison,
     old_server: Option<recover::OldServer>,
     duplicate: Option<duplicate::Duplicate>,
@@ -252,6 +255,7 @@ impl World {
             interrupted_until_us: 0,
             liars: BTreeSet::new(),
             slow_progress: Default::default(),
+            majority_progress: crate::mistakes::has_one_mistake(&plan).then(Default::default),
             poison: operator::Poison::None,
             old_server: None,
             duplicate: None,
@@ -389,6 +393,7 @@ impl World {
         f(self, &mut process);
         process.carry_out();
         process.pipeline.node().assert_invariants();
+        self.check_majority_commits(server, &process.pipeline);
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
         let leads = match process.pipeline.node().role_status() {

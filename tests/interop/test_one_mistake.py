@@ -1,5 +1,6 @@
 """One wrong file, id, disk or limit does not take the votes or the data of the other servers. The procedures run under write load."""
 
+import contextlib
 import re
 import shutil
 import subprocess
@@ -7,8 +8,9 @@ import time
 
 import pytest
 import servers
-from kazoo.exceptions import ZookeeperError
+from kazoo.exceptions import SystemZookeeperError, ZookeeperError
 from sessions import end, kazoo_client
+from test_disk import take_all_room
 from test_members import SUPER, until
 from test_server_lists import site  # noqa: F401
 
@@ -151,6 +153,43 @@ def test_a_member_whose_limit_blocks_writes_can_be_removed(site):
     removal = falconer(site.servers[1], "members", "remove", "4", "--auth", "digest:super:secret")
     assert removal.returncode == 0, removal.stderr
     client.create("/n", bytes(100_000), sequence=True)
+    end(client)
+
+
+@pytest.fixture
+def small_disks(site):
+    """Gives servers 2 and 3 file systems of their own."""
+    with contextlib.ExitStack() as mounts:
+        for number in (2, 3):
+            point = site.servers[number].data_dir
+            if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "tmpfs", point], check=False).returncode:
+                pytest.skip("cannot mount a small file system")
+            mounts.callback(subprocess.run, ["umount", "-l", point], check=True)
+            (point / "myid").write_text(f"{number}\n")
+        yield
+
+
+@pytest.mark.may_skip("needs the privilege to mount")
+@pytest.mark.parametrize("reconfig", ["true", "false"])
+def test_members_whose_full_disks_block_writes_can_be_removed(site, small_disks, reconfig):
+    site.settings |= {"reconfigEnabled": reconfig, "DigestAuthenticationProvider.superDigest": SUPER}
+    site.start(3)
+    for number in (2, 3):
+        take_all_room(site.servers[number].data_dir)
+    client, created = kazoo_client(site.servers[1]), 0
+    with pytest.raises(SystemZookeeperError):
+        while created < 800:
+            client.retry(client.create, "/n", bytes(500_000), sequence=True)
+            created += 1
+    if reconfig == "true":
+        removal = falconer(site.servers[1], "members", "remove", "2", "3", "--auth", "digest:super:secret")
+        assert removal.returncode == 0, removal.stderr
+    else:
+        site.restart(1, 1)
+        site.confirm(1)
+    until("server 1 leads", lambda: servers.mode(site.servers[1]) == "leader")
+    client.retry(client.create, "/n", bytes(500_000), sequence=True)
+    assert voters(site.servers[1]) == {1} and len(client.get_children("/")) >= created + 2
     end(client)
 
 

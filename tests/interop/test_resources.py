@@ -288,7 +288,8 @@ def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, li
     with session(source) as client:
         for number in range(nodes):
             client.create(f"/n{number}", VALUE)
-        with urllib.request.urlopen(f"http://127.0.0.1:{source.settings['admin.serverPort']}/backup", timeout=60) as download:
+        url = f"http://127.0.0.1:{source.settings['admin.serverPort']}/backup"
+        with urllib.request.urlopen(urllib.request.Request(url, headers=admin_client.token(source)), timeout=60) as download:
             overwrite(client, nodes, 2 * nodes)
             (source.home / "backup").write_bytes(download.read())
     assert "spilling the rest of a backup" in source.log()

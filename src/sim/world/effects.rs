@@ -5,7 +5,7 @@ use crate::process::{PendingLogWrite, ThreadNotice};
 use falconer_core::integrity::is_digest_frame;
 use falconer_core::log::disk::Errno;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
-use falconer_core::sequencer::ListAnnouncement;
+use falconer_core::sequencer::{ListAnnouncement, MemoryLimits};
 use falconer_core::testing::disk::DiskFault;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
@@ -71,7 +71,7 @@ impl World {
         }
         let frame = &encoded.to_frame();
         assert_eq!(frame_len(frame), Ok(Some(frame.len())), "servers send complete frames");
-        let is_extension = frame[4] == ListAnnouncement::KIND || is_digest_frame(&frame[4..]);
+        let is_extension = matches!(frame[4], ListAnnouncement::KIND | MemoryLimits::KIND) || is_digest_frame(&frame[4..]);
         let message = (!is_extension).then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);

@@ -515,6 +515,9 @@ impl World {
         };
         machine.run = found.run();
         machine.next_incarnation += 1;
+        if self.plan.limited_server() == Some(server) {
+            process.pipeline.cap_tree_bytes(*majority::LOW_TREE_LIMIT, now);
+        }
         let is_current = !self.has_old_data(server);
         if found.hole.is_none() && is_current {
             let snapshot = found.snapshot.map(|s| s.position);

@@ -64,6 +64,8 @@ const RAREST: &[&str] = &[
     "requests in flight abandoned because the same server leads again",
     "requests in flight abandoned after two leader crashes",
     "server exits after a corrupt read",
+    "snapshot aborted for pinned versions",
+    "writes paced for pinned versions",
     "snapshot found corrupt while sending",
     "snapshot of a corrupt tree discarded",
     "standalone history becomes an ensemble",
