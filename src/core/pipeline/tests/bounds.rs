@@ -308,7 +308,7 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
     let count = (0..100).take_while(|n| grow(&mut server, *n) == Code::OK).count();
     assert!((15..=21).contains(&count), "{count} nodes of 100 kB in 2 MiB");
     // What a backup pins does not count.
-    let _backup = server.pipeline.backup_source();
+    let backup = server.pipeline.backup_source().unwrap();
     // A client can still create a session in order to delete nodes.
     let other = server.session(1);
     for (bytes, code) in [(100_001, Code::SYSTEM_ERROR), (100_000, Code::OK)] {
@@ -317,6 +317,10 @@ fn a_tree_that_takes_too_much_memory_only_shrinks() {
     assert_eq!(server.err(other, &get(&path(0), false)), Code::OK);
     (0..5).for_each(|n| assert_eq!(server.err(other, &delete(&path(n))), Code::OK));
     assert_eq!(grow(&mut server, 0), Code::OK);
+    backup.snapshot(|chunk| {
+        assert!(chunk.len() < 400_000, "a chunk ends with the node that fills it");
+        true
+    });
 }
 
 #[test]

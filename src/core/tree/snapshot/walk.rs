@@ -25,8 +25,11 @@ impl IdSet {
 #[derive(Clone, Copy)]
 enum EncoderPosition {
     Head,
-    /// The part of the tree that starts at this position.
-    Nodes(u64),
+    /// The part of the tree that starts at `at`, without its first `done` nodes.
+    Nodes {
+        at: u64,
+        done: usize,
+    },
     /// The sessions after this id.
     Sessions(Option<i64>),
     Done,
@@ -49,7 +52,7 @@ impl SnapshotEncoder {
 
     /// Appends whole records until `out` holds at least `bytes`. Returns false once the snapshot is complete.
     pub fn write(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
-        while out.len() < bytes && self.step(out) {}
+        while out.len() < bytes && self.step(bytes, out) {}
         !matches!(self.next, EncoderPosition::Done)
     }
 
@@ -57,10 +60,10 @@ impl SnapshotEncoder {
     /// same `scrub` to every call. After an error, the records written so far must be discarded.
     pub(crate) fn write_verified(&mut self, bytes: usize, out: &mut Vec<u8>, scrub: &mut TreeScrub) -> Result<bool, TreeDamage> {
         while out.len() < bytes {
-            if let EncoderPosition::Nodes(at) = self.next {
+            if let EncoderPosition::Nodes { at, done: 0 } = self.next {
                 scrub.part(&self.view, at)?;
             }
-            if !self.step(out) {
+            if !self.step(bytes, out) {
                 return scrub.finish(&self.view).map(|()| false);
             }
         }
@@ -68,23 +71,27 @@ impl SnapshotEncoder {
     }
 
     /// Appends the next few records. Returns false once the snapshot is complete.
-    fn step(&mut self, out: &mut Vec<u8>) -> bool {
+    fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
         self.next = match self.next {
             EncoderPosition::Head => {
                 encode_head(out, self.view.applied());
-                EncoderPosition::Nodes(0)
+                EncoderPosition::Nodes { at: 0, done: 0 }
             }
-            EncoderPosition::Nodes(at) => self.part(at, out).map_or(EncoderPosition::Sessions(None), EncoderPosition::Nodes),
+            EncoderPosition::Nodes { at, done } => self.part(at, done, bytes, out),
             EncoderPosition::Sessions(after) => self.session(after, out),
             EncoderPosition::Done => EncoderPosition::Done,
         };
         !matches!(self.next, EncoderPosition::Done)
     }
 
-    fn part(&mut self, at: u64, out: &mut Vec<u8>) -> Option<u64> {
+    /// Stops early once `out` holds `bytes`, because a part can consist of dozens of large nodes.
+    fn part(&mut self, at: u64, done: usize, bytes: usize, out: &mut Vec<u8>) -> EncoderPosition {
         let SnapshotEncoder { view, next_slot, acls, .. } = self;
         let (nodes, next) = view.part(at);
-        for node in nodes {
+        for (done, node) in nodes.enumerate().skip(done) {
+            if out.len() >= bytes {
+                return EncoderPosition::Nodes { at, done };
+            }
             let (acl, slot) = (node.acl_id(), node.number().unwrap_or(*next_slot));
             if acl != AclId::OPEN && acls.insert(acl.0) {
                 encode_acl(out, acl, view.acl(acl));
@@ -92,7 +99,7 @@ impl SnapshotEncoder {
             *next_slot += u32::from(slot == *next_slot);
             encode_node(out, slot, &node);
         }
-        next
+        next.map_or(EncoderPosition::Sessions(None), |at| EncoderPosition::Nodes { at, done: 0 })
     }
 
     fn session(&self, after: Option<i64>, out: &mut Vec<u8>) -> EncoderPosition {
