@@ -269,6 +269,7 @@ fn role_of(name: &str) -> FileRole {
     match segment::slot_of(name) {
         Some(_) => FileRole::Segment,
         None if superblock::FILES.contains(&name) => FileRole::Superblock,
+        None if falconer_core::feed::is_change_file(name) => FileRole::Changes,
         None => FileRole::Snapshot,
     }
 }

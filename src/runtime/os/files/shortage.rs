@@ -19,6 +19,7 @@ pub(super) enum FileRole {
     Superblock,
     Snapshot,
     Segment,
+    Changes,
 }
 
 impl FileDisk {
@@ -61,7 +62,7 @@ impl FileDisk {
         match (role, self.reserves().first().filter(|_| errno.is_full())) {
             (FileRole::Superblock, Some(reserve)) => reserve.release_for_log(),
             (FileRole::Snapshot, Some(reserve)) => reserve.release_for_snapshot(),
-            (FileRole::Segment, _) | (_, None) => {}
+            (FileRole::Segment | FileRole::Changes, _) | (_, None) => {}
         }
         self.count(errno)
     }
