@@ -75,7 +75,7 @@ fn duplicate_id(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
 
 /// A fourth server has too little memory for the tree and for its own snapshots. An operator keeps removing and adding servers.
 fn low_limit(plan: &mut SimPlan, rng: &mut SimRng, at_ms: u64) -> u64 {
-    (plan.observers, plan.reconfigures, plan.tight, plan.snapshot_txns) = (1, true, false, 15);
+    (plan.observers, plan.reconfigures, plan.tight, plan.snapshot_txns) = (1, true, true, 15);
     plan.schedule_fault(at_ms, SimFault::Shortage { server: 4, for_ms: 0 });
     plan.schedule_fault(at_ms, SimFault::SlowDisk { server: 4, factor: *rng.pick(&[30, 100]), for_ms: 600 });
     plan.schedule_fault(at_ms + 600, SimFault::Kill { server: 4, down_ms: 300 });

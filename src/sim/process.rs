@@ -349,6 +349,13 @@ impl SimProcess {
         }
     }
 
+    /// Drops the batches that every shard has applied, so that their views pin no memory.
+    pub(crate) fn release_applied(&mut self) {
+        let applied = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
+        self.published.drain(..applied);
+        self.shards.iter_mut().for_each(|shard| shard.applied -= applied);
+    }
+
     /// Whether shard `k` has pending input.
     pub fn has_pending(&self, k: usize) -> bool {
         let shard = &self.shards[k];

@@ -392,6 +392,9 @@ impl World {
         let Some(mut process) = machine.process.take() else { return };
         f(self, &mut process);
         process.carry_out();
+        if self.plan.limited_server() == Some(server) {
+            process.release_applied();
+        }
         process.pipeline.node().assert_invariants();
         self.check_majority_commits(server, &process.pipeline);
         self.report_durable_state(server, &mut process);
