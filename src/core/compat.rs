@@ -3,6 +3,7 @@
 use crate::acl::identities::Identities;
 use crate::acl::schemes::AuthSchemes;
 use crate::conn_id::ConnId;
+use crate::handoff::message::ToSequencer;
 use crate::pipeline::{Pipeline, ShardMessage};
 use crate::prepare::overlay::Overlay;
 use crate::prepare::quota::QuotaEnforcer;
@@ -12,6 +13,7 @@ use crate::shard::conn::ClientConn;
 use crate::shard::meter::LatencyMeter;
 use crate::shard::sampler::RequestSampler;
 use crate::shard::{Shard, ShardStats, WatchSample};
+use crate::tree::TreeView;
 use crate::watch::{PendingWatchEvent, WatchAudience, Watches};
 use crate::zab::{RoleStatus, Zab};
 use falconer_wire::batch::Batch;
@@ -51,6 +53,7 @@ renamed! {
     Sequencer::make_way(self: &mut Self) -> bool => transfer_before_shutdown;
     Sequencer::obstacle(self: &Self) -> Option<String> => no_leader_reason;
     Sequencer::standing(self: &Self) -> RoleStatus => role_status;
+    Sequencer::up(self: &mut Self, shard: u16, up: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) => on_shard_message;
     Shard::figures(self: &Self) -> ShardStats => stats;
     Shard::has_arrears(self: &Self) -> bool => has_event_backlog;
     Shard::has_dismissed_all(self: &Self) -> bool => is_draining_all;

@@ -4,12 +4,12 @@
 //!
 //! The world moves the bytes and the checker verifies the responses. An operation interrupted by a disconnect is never retried.
 
-use crate::ask::{SimRequest, WatchLists};
 use crate::checker::{CheckedConnId, CheckedFrame, CheckedHandshake, ClientChecker, SimHandshake};
 use crate::linear::{RegisterCall, RegisterOpId};
 use crate::model::access::SUPER;
 use crate::plan::WorkloadFocus;
 use crate::recipes::Recipe;
+use crate::request::{SimRequest, WatchLists};
 use crate::workload::RequestMix;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
@@ -58,7 +58,7 @@ struct ClientFaults {
     falls_silent: bool,
     stops_reading: bool,
     halves_frames: bool,
-    lies: bool,
+    faulty_peer: bool,
     takes_over: bool,
     stays_away: bool,
 }
@@ -70,7 +70,7 @@ impl ClientFaults {
             falls_silent: bad(),
             stops_reading: bad(),
             halves_frames: bad(),
-            lies: bad(),
+            faulty_peer: bad(),
             takes_over: bad(),
             stays_away: bad(),
         };
@@ -136,7 +136,7 @@ pub struct SimClient {
     /// The unsent rest of a partly sent frame.
     stash: Vec<u8>,
     last_sent_ms: u64,
-    last_heard_ms: u64,
+    last_received_ms: u64,
     next_connect_ms: u64,
     silent_until_ms: u64,
     deaf_until_ms: u64,
@@ -180,7 +180,7 @@ impl SimClient {
             incoming: Vec::new(),
             stash: Vec::new(),
             last_sent_ms: 0,
-            last_heard_ms: 0,
+            last_received_ms: 0,
             next_connect_ms: 0,
             silent_until_ms: 0,
             deaf_until_ms: 0,
@@ -225,7 +225,7 @@ impl SimClient {
 
     /// Whether the read timeout has expired, in which case the world closes the connection.
     pub fn gives_up(&self, now_ms: u64) -> bool {
-        self.link.is_some() && self.reads(now_ms) && now_ms > self.last_heard_ms + self.timeout_ms * 2 / 3
+        self.link.is_some() && self.reads(now_ms) && now_ms > self.last_received_ms + self.timeout_ms * 2 / 3
     }
 
     /// Describes the client's state for a violation report.
@@ -256,7 +256,7 @@ impl SimClient {
         if self.faults.takes_over && self.rng.chance(30) {
             self.take_over(checker);
         }
-        self.lied = self.session != 0 && self.faults.lies && self.rng.chance(30);
+        self.lied = self.session != 0 && self.faults.faulty_peer && self.rng.chance(30);
         let mut password = self.password;
         password[3] ^= u8::from(self.lied);
         let timeout_ms = if self.is_patient { 60_000 } else { *self.rng.pick(&[4000, 4000, 2500, 100, 60_000]) };
@@ -279,7 +279,7 @@ impl SimClient {
         };
         let link = checker.connecting(hello, self.outgoing.len());
         self.link = Some(link);
-        (self.last_sent_ms, self.last_heard_ms) = (now_ms, now_ms);
+        (self.last_sent_ms, self.last_received_ms) = (now_ms, now_ms);
         link
     }
 
@@ -341,17 +341,17 @@ impl SimClient {
             self.deaf_until_ms = now_ms + rng.below(self.timeout_ms as usize) as u64;
         }
         if let Some(recipe) = &mut self.recipe {
-            if let Some(ask) = recipe.next(&mut checker.recipes) {
-                self.ask(ask, None, checker, now_ms);
+            if let Some(request) = recipe.next(&mut checker.recipes) {
+                self.request(request, None, checker, now_ms);
             }
             return;
         }
         if self.tests_quota && rng.chance(40) {
-            return self.ask(crate::model::quota::write(rng), None, checker, now_ms);
+            return self.request(crate::model::quota::write(rng), None, checker, now_ms);
         }
         let class = self.swarm.pick(rng);
         match self.swarm.ask(class, rng, &self.recent) {
-            Some(ask) => self.ask(ask, None, checker, now_ms),
+            Some(request) => self.request(request, None, checker, now_ms),
             None => self.use_register(rng, checker, now_ms),
         }
     }
@@ -359,7 +359,7 @@ impl SimClient {
     /// Sends the request that sets the quota, unless another is in flight.
     pub(crate) fn set_quota(&mut self, checker: &mut ClientChecker, now_ms: u64) {
         if self.attached && !self.closing && self.is_idle() {
-            self.ask(crate::model::quota::request(), None, checker, now_ms);
+            self.request(crate::model::quota::request(), None, checker, now_ms);
         }
     }
 
@@ -379,7 +379,7 @@ impl SimClient {
         let mut empty = Vec::new();
         create(0).encode_frame(0, &mut empty);
         let request = create(frame_bytes + 4 - empty.len());
-        self.ask(request, None, checker, now_ms);
+        self.request(request, None, checker, now_ms);
         true
     }
 
@@ -401,22 +401,22 @@ impl SimClient {
                     mode: CreateMode::Persistent,
                     ttl_ms: 0,
                 };
-                self.ask(create, Some(token), checker, now_ms);
+                self.request(create, Some(token), checker, now_ms);
             }
             2..5 => {
                 let token = checker.registers.call(RegisterCall::Set(value));
-                self.ask(SimRequest::SetData { path, data, version: -1 }, Some(token), checker, now_ms);
+                self.request(SimRequest::SetData { path, data, version: -1 }, Some(token), checker, now_ms);
             }
             5 => {
                 let token = checker.registers.call(RegisterCall::Delete);
-                self.ask(SimRequest::Delete { path, version: -1 }, Some(token), checker, now_ms);
+                self.request(SimRequest::Delete { path, version: -1 }, Some(token), checker, now_ms);
             }
             _ => {
                 let token = checker.registers.call(RegisterCall::Read);
                 if !self.linearizable_reads {
-                    self.ask(SimRequest::Sync { path: path.clone() }, None, checker, now_ms);
+                    self.request(SimRequest::Sync { path: path.clone() }, None, checker, now_ms);
                 }
-                self.ask(SimRequest::GetData { path, watch: false }, Some(token), checker, now_ms);
+                self.request(SimRequest::GetData { path, watch: false }, Some(token), checker, now_ms);
             }
         }
     }
@@ -430,12 +430,12 @@ impl SimClient {
             self.outgoing.append(&mut self.stash);
         }
         if !self.closing && now_ms >= self.last_sent_ms + self.timeout_ms / 3 {
-            self.ask(SimRequest::Ping, None, checker, now_ms);
+            self.request(SimRequest::Ping, None, checker, now_ms);
         }
     }
 
-    fn ask(&mut self, ask: SimRequest, token: Option<RegisterOpId>, checker: &mut ClientChecker, now_ms: u64) {
-        let xid = match ask {
+    fn request(&mut self, request: SimRequest, token: Option<RegisterOpId>, checker: &mut ClientChecker, now_ms: u64) {
+        let xid = match request {
             SimRequest::Ping => xids::PING,
             SimRequest::Auth { .. } => xids::AUTH,
             SimRequest::SetWatches(_) => xids::SET_WATCHES,
@@ -444,13 +444,13 @@ impl SimClient {
         self.next_xid += 1;
         self.outgoing.append(&mut self.stash);
         let start = self.outgoing.len();
-        ask.encode_frame(xid, &mut self.outgoing);
+        request.encode_frame(xid, &mut self.outgoing);
         let len = self.outgoing.len() - start;
         if self.faults.halves_frames && self.rng.chance(5) {
             self.stash = self.outgoing.split_off(start + self.rng.below(len));
         }
-        self.closing = matches!(ask, SimRequest::CloseSession);
-        if let SimRequest::Auth { credentials } = &ask {
+        self.closing = matches!(request, SimRequest::CloseSession);
+        if let SimRequest::Auth { credentials } = &request {
             if !self.credentials.contains(credentials) {
                 self.credentials.push(credentials.clone());
             }
@@ -458,7 +458,7 @@ impl SimClient {
             self.waiting += 1;
         }
         self.last_sent_ms = now_ms;
-        checker.sent(self.link.expect("the client has a session"), xid, Rc::new(ask), len, token);
+        checker.sent(self.link.expect("the client has a session"), xid, Rc::new(request), len, token);
     }
 
     /// Handles bytes from the server.
@@ -466,7 +466,7 @@ impl SimClient {
         if self.link.is_none() {
             return;
         }
-        self.last_heard_ms = now_ms;
+        self.last_received_ms = now_ms;
         self.incoming.extend_from_slice(bytes);
         let incoming = std::mem::take(&mut self.incoming);
         let mut rest = &incoming[..];
@@ -497,7 +497,7 @@ impl SimClient {
                 (self.session, self.password, self.timeout_ms) = (session, password, timeout_ms as u64);
                 self.attached = true;
                 for credentials in std::mem::take(&mut self.credentials) {
-                    self.ask(SimRequest::Auth { credentials }, None, checker, now_ms);
+                    self.request(SimRequest::Auth { credentials }, None, checker, now_ms);
                 }
                 self.watch_again(checker, now_ms);
             }
@@ -515,7 +515,7 @@ impl SimClient {
             recursive: list(&self.expected_watches.recursive),
         };
         if lists != (WatchLists { relative_zxid: self.reply_zxid, ..WatchLists::default() }) {
-            self.ask(SimRequest::SetWatches(lists), None, checker, now_ms);
+            self.request(SimRequest::SetWatches(lists), None, checker, now_ms);
         }
     }
 
@@ -527,25 +527,25 @@ impl SimClient {
                 self.last_zxid = self.last_zxid.max(zxid.unwrap_or_default());
                 self.expected_watches.on_watch_event(kind, &path);
             }
-            CheckedFrame::Reply { ask, zxid, err, record } => {
+            CheckedFrame::Reply { request, zxid, err, record } => {
                 self.waiting -= 1;
                 self.tally.replies += 1;
                 (self.last_zxid, self.reply_zxid) = (zxid, zxid);
-                match ask.is_write() {
+                match request.is_write() {
                     true => self.tally.writes_acknowledged += 1,
                     false => self.tally.reads_checked += 1,
                 }
-                self.learn(&ask, err, &record, checker);
+                self.learn(&request, err, &record, checker);
             }
         }
     }
 
-    fn learn(&mut self, ask: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
-        self.expected_watches.learn(ask, err);
+    fn learn(&mut self, request: &SimRequest, err: Code, record: &[u8], checker: &mut ClientChecker) {
+        self.expected_watches.learn(request, err);
         if let Some(recipe) = &mut self.recipe {
-            checker.follow_recipe(recipe, (self.session, ask, err, record), &mut self.rng);
+            checker.follow_recipe(recipe, (self.session, request, err, record), &mut self.rng);
         }
-        match ask {
+        match request {
             SimRequest::CloseSession if err == Code::OK => self.forget_session(checker),
             // Other requests must not touch registers or the large subtree.
             SimRequest::Create { path, .. }
@@ -564,9 +564,9 @@ impl SimClient {
 
 impl ClientWatches {
     /// Records the watch that a response registered.
-    fn learn(&mut self, ask: &SimRequest, err: Code) {
+    fn learn(&mut self, request: &SimRequest, err: Code) {
         let ok = err == Code::OK;
-        match ask {
+        match request {
             SimRequest::GetData { path, watch: true } if ok => drop(self.data.insert(path.clone())),
             SimRequest::Exists { path, watch: true } if ok => drop(self.data.insert(path.clone())),
             SimRequest::Exists { path, watch: true } if err == Code::NO_NODE => drop(self.exist.insert(path.clone())),

@@ -3,7 +3,7 @@
 
 mod recovery;
 
-use crate::lies::ProtocolFacts;
+use crate::faulty_peer::ProtocolFacts;
 use falconer_core::zab::message::{EpochKind, PeerMessage};
 use falconer_core::zab::quorum::Ensemble;
 use falconer_core::zab::voters::members_in;

@@ -1,7 +1,7 @@
 //! Requests that grow a wide and deep subtree with long names. No other request touches it, and none reads or changes its leaves, so a bit
 //! can flip in a leaf without a client noticing.
 
-use crate::ask::SimRequest;
+use crate::request::SimRequest;
 use crate::workload::open;
 use falconer_core::testing::random::SimRng;
 use falconer_core::tree::TreeView;

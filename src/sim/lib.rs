@@ -2,15 +2,14 @@
 //! disks and clocks driven by a seed. docs/internals/simulator.md lists the faults and the checks.
 
 mod archive;
-pub mod ask;
 pub mod checker;
 pub mod client;
 mod compat;
 mod consumer;
 pub mod damage;
+pub mod faulty_peer;
 pub mod invariants;
 mod large_tree;
-pub mod lies;
 pub mod linear;
 pub mod links;
 pub mod machine;
@@ -22,8 +21,13 @@ pub mod plan;
 pub mod process;
 pub mod recipes;
 pub mod regressions;
+pub mod request;
 pub mod scenario;
 pub mod server_list;
 mod slowness;
 pub mod workload;
 pub mod world;
+
+// The names of these modules in release 0.2.0.
+#[doc(hidden)]
+pub use {faulty_peer as lies, request as ask};

@@ -107,8 +107,8 @@ impl SimNetwork {
         let at_us = (open_us + delay_us).max(pipe.last_us);
         pipe.last_us = at_us;
         let split = if rng.chance(5) { rng.below(bytes.len() + 1) } else { 0 };
-        let pieces = [&bytes[..split], &bytes[split..]];
-        pieces.into_iter().filter(|piece| !piece.is_empty()).for_each(|piece| pipe.queue.push_back((at_us, piece.to_vec())));
+        let chunks = [&bytes[..split], &bytes[split..]];
+        chunks.into_iter().filter(|chunk| !chunk.is_empty()).for_each(|chunk| pipe.queue.push_back((at_us, chunk.to_vec())));
         Some(at_us)
     }
 
@@ -172,8 +172,8 @@ impl SimNetwork {
     pub fn arrived(&mut self, from: u16, to: u16, now_us: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let Some(pipe) = self.pipes.get_mut(&(from, to)) else { return bytes };
-        while let Some((_, piece)) = pipe.queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
-            bytes.extend_from_slice(&piece);
+        while let Some((_, chunk)) = pipe.queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
+            bytes.extend_from_slice(&chunk);
         }
         bytes
     }

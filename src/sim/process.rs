@@ -143,7 +143,7 @@ pub struct SimShard {
     pub replica: Shard,
     /// Number of batches of `published` that this shard has applied.
     applied: usize,
-    answers: VecDeque<FromSequencer>,
+    responses: VecDeque<FromSequencer>,
     orders: VecDeque<CoreControl>,
     /// Answered in the next loop iteration, after the batches committed by then.
     long_read: Option<LongRead>,
@@ -253,7 +253,7 @@ impl SimProcess {
         let shard = |k| SimShard {
             replica: Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
             applied: 0,
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             orders: VecDeque::new(),
             long_read: None,
             archive_read: None,
@@ -339,7 +339,7 @@ impl SimProcess {
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
         let shard = &mut self.shards[k];
         shard.replica.begin_turn(now_ms * 1000);
-        while let Some(message) = shard.answers.pop_front() {
+        while let Some(message) = shard.responses.pop_front() {
             shard.replica.down(message);
         }
         while let Some(committed) = self.published.get(shard.applied) {
@@ -359,7 +359,7 @@ impl SimProcess {
     /// Whether shard `k` has pending input.
     pub fn has_pending(&self, k: usize) -> bool {
         let shard = &self.shards[k];
-        shard.applied < self.published.len() || !shard.answers.is_empty() || !shard.orders.is_empty() || self.has_reads(k)
+        shard.applied < self.published.len() || !shard.responses.is_empty() || !shard.orders.is_empty() || self.has_reads(k)
     }
 
     /// Whether shard `k` waits for a background read, or has consumers to serve.
@@ -506,7 +506,7 @@ impl SimProcess {
         }
         while let Some(message) = self.pipeline.next_shard_message() {
             match message {
-                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)].answers.push_back(*message),
+                ShardMessage::Answer { shard, message } => self.shards[usize::from(*shard)].responses.push_back(*message),
                 ShardMessage::Batch(committed) => {
                     let slowest = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
                     if self.published.len() - slowest >= self.ring_slots {

@@ -2,8 +2,8 @@
 //! only responses and the final model: one lock holder at a time with increasing tokens, each item taken exactly once, and each increment
 //! counted.
 
-use crate::ask::SimRequest;
 use crate::model::Model;
+use crate::request::SimRequest;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -61,7 +61,7 @@ pub struct Recipe {
     client: u64,
     kind: RecipeKind,
     step: RecipeStep,
-    asked: bool,
+    requested: bool,
 }
 
 /// The results observed by all clients.
@@ -107,15 +107,15 @@ impl Recipe {
             4 => RecipeKind::Consumer,
             _ => RecipeKind::Counter,
         };
-        Recipe { client, kind, step: RecipeStep::Prepare, asked: false }
+        Recipe { client, kind, step: RecipeStep::Prepare, requested: false }
     }
 
     /// Returns the next request, or `None` while one is in flight.
     pub fn next(&mut self, recipes: &mut Recipes) -> Option<SimRequest> {
-        if self.asked {
+        if self.requested {
             return None;
         }
-        let ask = match &mut self.step {
+        let request = match &mut self.step {
             RecipeStep::Prepare => create(self.under().into(), &0u64.to_be_bytes(), CreateMode::Persistent),
             RecipeStep::Enter => create(format!("{}/{}-", self.under(), self.client), &[], CreateMode::EphemeralSequential),
             RecipeStep::Look | RecipeStep::Choose => SimRequest::GetChildren { path: self.under().into(), watch: false },
@@ -137,8 +137,8 @@ impl Recipe {
                 SimRequest::SetData { path: COUNTER.into(), data: Some((*value + 1).to_be_bytes().to_vec()), version: *version }
             }
         };
-        self.asked = true;
-        Some(ask)
+        self.requested = true;
+        Some(request)
     }
 
     fn under(&self) -> &'static str {
@@ -153,24 +153,24 @@ impl Recipe {
     pub fn heard(
         &mut self,
         session: i64,
-        ask: &SimRequest,
+        request: &SimRequest,
         (err, record): (Code, &[u8]),
         recipes: &mut Recipes,
         model: &Model,
         rng: &mut SimRng,
     ) {
         let ours = matches!(
-            ask,
+            request,
             SimRequest::Create { .. }
                 | SimRequest::Delete { .. }
                 | SimRequest::SetData { .. }
                 | SimRequest::GetData { .. }
                 | SimRequest::GetChildren { .. }
         );
-        if !self.asked || !ours {
+        if !self.requested || !ours {
             return;
         }
-        self.asked = false;
+        self.requested = false;
         // Retry after a full disk, a lagging server or an ended session.
         let again =
             matches!(self.step, RecipeStep::Enter | RecipeStep::Look | RecipeStep::Produce | RecipeStep::Choose | RecipeStep::Count);
@@ -225,7 +225,7 @@ impl Recipe {
 
     /// Handles a lost connection, which leaves the last request's outcome unknown.
     pub fn unknown(&mut self, recipes: &mut Recipes) {
-        if !std::mem::take(&mut self.asked) {
+        if !std::mem::take(&mut self.requested) {
             return;
         }
         match &self.step {

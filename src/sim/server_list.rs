@@ -1,6 +1,6 @@
 //! The server list in a simulated server's configuration file, which an operator may edit.
 
-use crate::ask::ReconfigSpec;
+use crate::request::ReconfigSpec;
 use falconer_wire::members::{Member, Members};
 use serde::{Deserialize, Serialize};
 

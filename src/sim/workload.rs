@@ -1,11 +1,11 @@
 //! Generates client requests: every opcode, on few paths so that clients conflict. Each client draws which request classes it uses and how
 //! often (swarm testing).
 
-use crate::ask::{ReconfigSpec, SimNodeData, SimRequest};
 use crate::large_tree;
 use crate::model::access::SUPER;
 use crate::model::old_tree;
 use crate::plan::WorkloadFocus;
+use crate::request::{ReconfigSpec, SimNodeData, SimRequest};
 use falconer_core::testing::random::SimRng;
 use falconer_core::tree::replacement::PARTS;
 use falconer_wire::create_mode::CreateMode;

@@ -173,7 +173,7 @@ enum SimEvent {
     /// The second process with a server's id dials the other servers.
     DuplicateDials,
     /// A full disk has space again.
-    Room {
+    FreeSpace {
         server: u16,
     },
 }
@@ -209,7 +209,7 @@ pub struct World {
     /// Time until which servers are killed after installing a snapshot.
     interrupted_until_us: u64,
     /// Observers that have sent faulty messages. Their disconnects are not violations.
-    liars: BTreeSet<u16>,
+    faulty_peers: BTreeSet<u16>,
     slow_progress: slowness::SlowProgress,
     /// Set if the only faults are one mistake and short restarts.
     majority_progress: Option<majority::MajorityProgress>,
@@ -253,7 +253,7 @@ impl World {
             claimed_epoch: 0,
             usurper: None,
             interrupted_until_us: 0,
-            liars: BTreeSet::new(),
+            faulty_peers: BTreeSet::new(),
             slow_progress: Default::default(),
             majority_progress: crate::mistakes::has_one_mistake(&plan).then(Default::default),
             poison: operator::Poison::None,
@@ -373,9 +373,9 @@ impl World {
             SimEvent::Depose { server, alone } => self.depose(server, alone),
             SimEvent::Die { server } => self.die(server),
             SimEvent::Stopping { server, incarnation, down_us, until_us } => self.stopping(server, incarnation, down_us, until_us),
-            SimEvent::Lie { server, until_us } => self.lie(server, until_us),
+            SimEvent::Lie { server, until_us } => self.send_faulty_message(server, until_us),
             SimEvent::DuplicateDials => self.dial_as_duplicate(),
-            SimEvent::Room { server } => self.make_room(server),
+            SimEvent::FreeSpace { server } => self.free_space(server),
         }
     }
 

@@ -97,10 +97,10 @@ mod tests {
         (disk, pointer)
     }
 
-    /// Sends the next `pieces` chunks.
-    fn send(from: &SimDisk, pointer: &SnapshotPointer, to: &mut IncomingSnapshot<&SimDisk>, pieces: u64) {
+    /// Sends the next `chunks` chunks.
+    fn send(from: &SimDisk, pointer: &SnapshotPointer, to: &mut IncomingSnapshot<&SimDisk>, chunks: u64) {
         let (mut outgoing, mut buf) = (OutgoingSnapshots::default(), vec![0; 70_000]);
-        for _ in 0..pieces {
+        for _ in 0..chunks {
             let len = outgoing.read(from, 5, 2, pointer, to.received(), &mut buf).unwrap();
             to.write(to.received(), &buf[..len]).unwrap();
         }

@@ -99,9 +99,9 @@ mod tests {
         (disk, pointer)
     }
 
-    /// Fetches the whole snapshot in chunks of `piece` bytes.
-    fn fetch(disk: &SimDisk, pointer: &SnapshotPointer, piece: usize) -> Result<Vec<u8>, SnapshotFileError> {
-        let (mut outgoing, mut got, mut buf) = (OutgoingSnapshots::default(), Vec::new(), vec![0; piece]);
+    /// Fetches the whole snapshot in chunks of `chunk` bytes.
+    fn fetch(disk: &SimDisk, pointer: &SnapshotPointer, chunk: usize) -> Result<Vec<u8>, SnapshotFileError> {
+        let (mut outgoing, mut got, mut buf) = (OutgoingSnapshots::default(), Vec::new(), vec![0; chunk]);
         while (got.len() as u64) < pointer.bytes {
             let len = outgoing.read(disk, CLUSTER, 2, pointer, got.len() as u64, &mut buf)?;
             got.extend_from_slice(&buf[..len]);
@@ -113,8 +113,8 @@ mod tests {
     #[test]
     fn chunks_of_any_size_reassemble_the_file() {
         let (disk, pointer) = disk();
-        for piece in [1, 7, 64, 80, 100, 4096] {
-            assert_eq!(fetch(&disk, &pointer, piece), Ok(disk.contents(&pointer.file_name())));
+        for chunk in [1, 7, 64, 80, 100, 4096] {
+            assert_eq!(fetch(&disk, &pointer, chunk), Ok(disk.contents(&pointer.file_name())));
         }
     }
 
@@ -122,10 +122,10 @@ mod tests {
     fn a_corrupt_file_is_never_sent_completely() {
         let (disk, pointer) = disk();
         for at in 0..pointer.bytes {
-            for piece in [33, 4096] {
+            for chunk in [33, 4096] {
                 let copy = disk.fork();
                 copy.flip(&pointer.file_name(), at, 1 << (at % 8));
-                assert!(fetch(&copy, &pointer, piece).is_err(), "byte {at}");
+                assert!(fetch(&copy, &pointer, chunk).is_err(), "byte {at}");
             }
         }
         disk.cut(&pointer.file_name(), pointer.bytes - 1);

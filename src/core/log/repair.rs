@@ -116,7 +116,7 @@ fn scan_for_repair<D: Disk>(disk: &D, corruption: &LogCorruption) -> Result<Opti
     let Ok(slots) = SegmentSlots::read(disk, &superblock) else { return Ok(None) };
     let Some(index) = slots.run.iter().position(|header| header.slot == corruption.slot) else { return Ok(None) };
     let next = slots.run.get(index + 1).map(|next| next.base);
-    let Some(hole) = find_corrupt_range(disk, &superblock, &slots.run[index], next, corruption.offset)? else { return Ok(None) };
+    let Some(range) = find_corrupt_range(disk, &superblock, &slots.run[index], next, corruption.offset)? else { return Ok(None) };
     let segments = slots.run.iter().map(|header| index_readable_frames(disk, &superblock, header)).collect::<Result<Vec<_>, _>>()?;
     Ok(Some(RecoveredLog {
         salt: 0,
@@ -128,7 +128,7 @@ fn scan_for_repair<D: Disk>(disk: &D, corruption: &LogCorruption) -> Result<Opti
         slots: slots.count,
         generation: slots.generation,
         spare,
-        hole: Some(hole),
+        hole: Some(range),
         ..RecoveredLog::nothing(superblock.cluster, superblock.server as u16, LogPosition::default())
     }))
 }
@@ -233,10 +233,10 @@ pub fn find<D: Disk>(disk: &D, map: &LogReaderMap, missing: MissingBatch) -> Res
 
 /// Writes the missing batches in order at their original location and reads them back. If this is interrupted, the next startup finds the
 /// remaining corrupt range.
-pub fn fill<D: Disk>(disk: &D, hole: &CorruptRange, batches: Vec<Batch>) -> Result<(), Errno> {
-    let CorruptRange { segment, from, log_continues, after, .. } = hole;
+pub fn fill<D: Disk>(disk: &D, range: &CorruptRange, batches: Vec<Batch>) -> Result<(), Errno> {
+    let CorruptRange { segment, from, log_continues, after, .. } = range;
     let batches_bytes: u64 = batches.iter().map(|batch| batch.frame().len() as u64).sum();
-    let bytes = if *log_continues { hole.bytes() } else { batches_bytes };
+    let bytes = if *log_continues { range.bytes() } else { batches_bytes };
     assert!(batches_bytes <= bytes, "the repaired batches must fit in the corrupt range");
     let mut all = AlignedBuf::with_capacity(bytes as usize);
     let (durable_upto, mut offset, mut last) = (LogLocation { sequence: segment.sequence, offset: *from }, *from, *after);

@@ -184,12 +184,12 @@ impl<D: Disk> SnapshotFile<D> {
         self.disk.write_at(&self.file, self.written, &self.pending)?;
         self.disk.sync(&self.file)?;
         let mut read = vec![0; READ_BACK_BYTES];
-        for piece in self.pending.chunks(READ_BACK_BYTES) {
-            self.disk.read_at(&self.file, self.written, &mut read[..piece.len()])?;
-            if read[..piece.len()] != *piece {
+        for chunk in self.pending.chunks(READ_BACK_BYTES) {
+            self.disk.read_at(&self.file, self.written, &mut read[..chunk.len()])?;
+            if read[..chunk.len()] != *chunk {
                 return Err(Errno::EIO);
             }
-            self.written += piece.len() as u64;
+            self.written += chunk.len() as u64;
         }
         self.pending.clear();
         self.disk.forget_cache(&self.file)
@@ -342,9 +342,9 @@ impl SnapshotVerifier {
         Ok(part.len())
     }
 
-    /// Starts a chunk. `room` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
-    fn begin_chunk(&mut self, head: &[u8], room: Option<u64>) -> Result<(), SnapshotFileError> {
-        self.left = chunk_len(head, self.chunks, room.ok_or(SnapshotFileError::Chunk(self.chunks))?)?;
+    /// Starts a chunk. `capacity` is the maximum payload length, or `None` if even the chunk header overlaps the trailer.
+    fn begin_chunk(&mut self, head: &[u8], capacity: Option<u64>) -> Result<(), SnapshotFileError> {
+        self.left = chunk_len(head, self.chunks, capacity.ok_or(SnapshotFileError::Chunk(self.chunks))?)?;
         self.hash.update(head);
         (self.crc, self.expected_crc) = (crc32c(&head[..12]), u32::from_le_bytes(get(head, 12)));
         self.end_chunk()

@@ -291,11 +291,11 @@ impl LogSpace {
         let due_bytes = self.config.snapshot_payload_bytes.max(last_bytes);
         let has_large_txns = self.since.payload_bytes / self.since.txns >= LARGE_TXN_BYTES;
         // The log reaches back to the second newest snapshot.
-        let room_bytes = u64::from(self.config.slots_for_fallback) * self.segment_bytes() / 2;
+        let capacity_bytes = u64::from(self.config.slots_for_fallback) * self.segment_bytes() / 2;
         let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes).min(self.config.snapshot_payload_bytes.saturating_mul(PADDING_FACTOR));
         let small = last_bytes <= self.config.snapshot_payload_bytes.min(SMALL_SNAPSHOT_BYTES.max(self.since.payload_bytes));
         self.overdue
-            || self.since.payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes.min(room_bytes)) } else { due_bytes }
+            || self.since.payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes.min(capacity_bytes)) } else { due_bytes }
             || self.since.frame_bytes / PADDING_FACTOR >= due_bytes
             || (small && self.since.txns >= self.config.snapshot_txns)
             || (self.segment_refused && self.available() == 0)

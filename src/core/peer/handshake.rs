@@ -14,8 +14,8 @@
 //! The listener's Hello may carry an [`IdVerdict`]. The handshake then completes, which authenticates it, but neither side keeps the link.
 
 use super::duplicates::{IdHolders, IdVerdict};
+use super::mac::{FrameMac, SessionKeys};
 use super::refusal::HandshakeRefusal;
-use super::seal::{FrameMac, SessionKeys};
 use super::secret::PeerSecretKey;
 use falconer_auth::tls::BadCertificate;
 use falconer_wire::members::NO_SERVER;

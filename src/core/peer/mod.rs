@@ -10,11 +10,11 @@
 
 mod duplicates;
 mod handshake;
+mod mac;
 mod queue;
 mod receive;
 mod refusal;
 mod roster;
-mod seal;
 mod secret;
 
 #[cfg(test)]
@@ -23,9 +23,9 @@ mod tests;
 #[doc(hidden)]
 pub use duplicates::{IdHolders, IdStandby, IdVerdict};
 pub use handshake::{HANDSHAKE_BYTES_MAX, HandshakeOutcome, PeerHandshake, PeerHello, TlsBinding};
+pub use mac::{FrameMac, MAC_BYTES, PING, SessionKeys, frame_around};
 pub use queue::{Reassembly, SendQueue};
 pub use receive::{FrameReceiver, PeerFrame, PeerFrameError, ReceiveBuffers};
 pub use refusal::{HandshakeRefusal, RemoteRefusal};
 pub use roster::{PeerAddress, ReplicationView, Roster};
-pub use seal::{FrameMac, MAC_BYTES, PING, SessionKeys, frame_around};
 pub use secret::PeerSecretKey;

@@ -4,7 +4,7 @@
 //! copied: at most [`PEER_READ_AHEAD_BYTES`], and a few bytes each in a stream of batches. Frame lengths are checked before allocating,
 //! and nothing is accepted after an invalid frame.
 
-use super::seal::{FrameMac, MAC_BYTES};
+use super::mac::{FrameMac, MAC_BYTES};
 use falconer_wire::limits::{PEER_FRAME_BYTES_MAX, PEER_READ_AHEAD_BYTES, PEER_RECORDS_BYTES};
 use falconer_wire::raw_batch::RawBatch;
 use std::collections::VecDeque;
@@ -115,69 +115,69 @@ impl std::fmt::Debug for ReceiveBuffers {
 
 /// Splits the bytes received on a link into verified frames.
 pub struct FrameReceiver {
-    seal: FrameMac,
+    frame_mac: FrameMac,
     /// `None` while a read is in flight.
-    room: Option<ReceiveBuffers>,
+    buffers: Option<ReceiveBuffers>,
     frames: VecDeque<PeerFrame>,
     failed: Option<PeerFrameError>,
 }
 
 impl FrameReceiver {
-    pub fn new(seal: FrameMac) -> FrameReceiver {
-        let room = ReceiveBuffers { partial: None, link: vec![0; PEER_READ_AHEAD_BYTES], start: 0, end: 0, until: 0 };
-        FrameReceiver { seal, room: Some(room), frames: VecDeque::new(), failed: None }
+    pub fn new(frame_mac: FrameMac) -> FrameReceiver {
+        let buffers = ReceiveBuffers { partial: None, link: vec![0; PEER_READ_AHEAD_BYTES], start: 0, end: 0, until: 0 };
+        FrameReceiver { frame_mac, buffers: Some(buffers), frames: VecDeque::new(), failed: None }
     }
 
     /// Takes the buffers for the next read. Return them with [`FrameReceiver::filled`].
     pub fn room(&mut self) -> ReceiveBuffers {
-        let mut room = self.room.take().expect("one receive at a time");
-        room.link.copy_within(room.start..room.end, 0);
-        room.end -= room.start;
-        room.start = 0;
-        room.until = match &room.partial {
-            Some(_) => (room.end + AHEAD_OF_BATCH_BYTES).min(room.link.len()),
-            None => room.link.len(),
+        let mut buffers = self.buffers.take().expect("one receive at a time");
+        buffers.link.copy_within(buffers.start..buffers.end, 0);
+        buffers.end -= buffers.start;
+        buffers.start = 0;
+        buffers.until = match &buffers.partial {
+            Some(_) => (buffers.end + AHEAD_OF_BATCH_BYTES).min(buffers.link.len()),
+            None => buffers.link.len(),
         };
-        room
+        buffers
     }
 
     /// Takes the buffers back after a read of `bytes` bytes and parses the complete frames.
-    pub fn filled(&mut self, mut room: ReceiveBuffers, mut bytes: usize) -> Result<(), PeerFrameError> {
-        if let Some(partial) = &mut room.partial {
+    pub fn filled(&mut self, mut buffers: ReceiveBuffers, mut bytes: usize) -> Result<(), PeerFrameError> {
+        if let Some(partial) = &mut buffers.partial {
             let into_partial = bytes.min(partial.missing());
             partial.filled += into_partial;
             bytes -= into_partial;
         }
-        room.end += bytes;
-        assert!(room.end <= room.until, "the read fits the buffers");
+        buffers.end += bytes;
+        assert!(buffers.end <= buffers.until, "the read fits the buffers");
         let result = match self.failed {
             Some(bad) => Err(bad),
-            None => self.read(&mut room),
+            None => self.read(&mut buffers),
         };
         self.failed = result.err();
-        self.room = Some(room);
+        self.buffers = Some(buffers);
         result
     }
 
     /// Copies and parses bytes from the caller's buffer, such as plaintext decrypted by TLS.
     pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), PeerFrameError> {
         while !bytes.is_empty() {
-            let mut room = self.room();
+            let mut buffers = self.room();
             let mut taken = 0;
-            for part in room.parts_mut() {
+            for part in buffers.parts_mut() {
                 let (now, later) = bytes.split_at(part.len().min(bytes.len()));
                 part[..now.len()].copy_from_slice(now);
                 taken += now.len();
                 bytes = later;
             }
-            self.filled(room, taken)?;
+            self.filled(buffers, taken)?;
         }
         Ok(())
     }
 
     /// Whether part of a frame has been received. Call between reads.
     pub fn is_within_frame(&self) -> bool {
-        self.room.as_ref().is_some_and(|room| room.partial.is_some() || room.start < room.end)
+        self.buffers.as_ref().is_some_and(|buffers| buffers.partial.is_some() || buffers.start < buffers.end)
     }
 
     /// Returns the next message. Pings are dropped.
@@ -185,11 +185,11 @@ impl FrameReceiver {
         self.frames.pop_front()
     }
 
-    fn read(&mut self, room: &mut ReceiveBuffers) -> Result<(), PeerFrameError> {
+    fn read(&mut self, buffers: &mut ReceiveBuffers) -> Result<(), PeerFrameError> {
         loop {
-            let more = match room.partial.take() {
-                Some(partial) => self.read_partial(room, partial)?,
-                None => self.read_small(room)?,
+            let more = match buffers.partial.take() {
+                Some(partial) => self.read_partial(buffers, partial)?,
+                None => self.read_small(buffers)?,
             };
             if !more {
                 return Ok(());
@@ -198,25 +198,25 @@ impl FrameReceiver {
     }
 
     /// Completes a frame that has its own buffers, if its MAC has arrived.
-    fn read_partial(&mut self, room: &mut ReceiveBuffers, partial: PartialFrame) -> Result<bool, PeerFrameError> {
-        let there = &room.link[room.start..room.end];
+    fn read_partial(&mut self, buffers: &mut ReceiveBuffers, partial: PartialFrame) -> Result<bool, PeerFrameError> {
+        let there = &buffers.link[buffers.start..buffers.end];
         let Some(mac) = there.first_chunk::<MAC_BYTES>().filter(|_| partial.missing() == 0) else {
-            room.partial = Some(partial);
+            buffers.partial = Some(partial);
             return Ok(false);
         };
         let PartialFrame { lengths, fields, batch, .. } = partial;
         let batch_bytes = batch.as_ref().map_or(&[][..], RawBatch::bytes);
-        if !self.seal.verify(&[&lengths, &fields, batch_bytes], mac) {
+        if !self.frame_mac.verify(&[&lengths, &fields, batch_bytes], mac) {
             return Err(PeerFrameError::Seal);
         }
-        room.start += MAC_BYTES;
+        buffers.start += MAC_BYTES;
         self.frames.push_back(PeerFrame { fields, batch });
         Ok(true)
     }
 
     /// Parses a frame that lies entirely in the link buffer, or allocates the buffers for one that cannot.
-    fn read_small(&mut self, room: &mut ReceiveBuffers) -> Result<bool, PeerFrameError> {
-        let there = &room.link[room.start..room.end];
+    fn read_small(&mut self, buffers: &mut ReceiveBuffers) -> Result<bool, PeerFrameError> {
+        let there = &buffers.link[buffers.start..buffers.end];
         let Some((lengths, rest)) = there.split_first_chunk::<LENGTHS_BYTES>() else { return Ok(false) };
         let (batch, len) = check_lengths(lengths)?;
         if batch > 0 || LENGTHS_BYTES + len + MAC_BYTES > PEER_READ_AHEAD_BYTES {
@@ -224,19 +224,19 @@ impl FrameReceiver {
             let fields = vec![0; len - batch.as_ref().map_or(0, |batch| batch.bytes().len())];
             let mut partial = PartialFrame { lengths: *lengths, fields, batch, filled: 0 };
             let moved = partial.take(rest);
-            room.start += LENGTHS_BYTES + moved;
-            room.partial = Some(partial);
+            buffers.start += LENGTHS_BYTES + moved;
+            buffers.partial = Some(partial);
             return Ok(true);
         }
         let Some((fields, rest)) = rest.split_at_checked(len) else { return Ok(false) };
         let Some(mac) = rest.first_chunk::<MAC_BYTES>() else { return Ok(false) };
-        if !self.seal.verify(&[lengths, fields], mac) {
+        if !self.frame_mac.verify(&[lengths, fields], mac) {
             return Err(PeerFrameError::Seal);
         }
         if len > 0 {
             self.frames.push_back(PeerFrame { fields: fields.to_vec(), batch: None });
         }
-        room.start += LENGTHS_BYTES + len + MAC_BYTES;
+        buffers.start += LENGTHS_BYTES + len + MAC_BYTES;
         Ok(true)
     }
 }

@@ -29,11 +29,11 @@ impl Side {
         Side { handshake, outcome: None, read: 0 }
     }
 
-    /// Consumes as much of `bytes` as the handshake wants, in chunks of `piece` bytes, and returns the response.
-    fn hear(&mut self, bytes: &mut Vec<u8>, piece: usize) -> Vec<u8> {
+    /// Consumes as much of `bytes` as the handshake wants, in chunks of `chunk` bytes, and returns the response.
+    fn hear(&mut self, bytes: &mut Vec<u8>, chunk: usize) -> Vec<u8> {
         let mut out = Vec::new();
         while self.outcome.is_none() && !bytes.is_empty() {
-            let taken: Vec<u8> = bytes.drain(..self.handshake.wanted().min(piece).min(bytes.len())).collect();
+            let taken: Vec<u8> = bytes.drain(..self.handshake.wanted().min(chunk).min(bytes.len())).collect();
             self.read += taken.len();
             self.outcome = self.handshake.receive(&taken, &mut out).transpose();
         }
@@ -136,7 +136,7 @@ fn every_rejection_is_distinct_and_reported_to_the_peer() {
 #[test]
 fn the_dialler_also_rejects() {
     // A listener that claims a different id, and one that uses a newer version.
-    let answer = |change: &dyn Fn(&mut Vec<u8>)| {
+    let response = |change: &dyn Fn(&mut Vec<u8>)| {
         let (dials, first) = dial(us(3), 1, secret());
         let listens = PeerHandshake::listen(us(1), vec![3], secret(), [8; 32]);
         let meddle = &mut |step: usize, bytes: &mut Vec<u8>| {
@@ -146,15 +146,15 @@ fn the_dialler_also_rejects() {
         };
         exchange(dials, first, listens, meddle).map(|side| side.outcome.map(|outcome| outcome.map(|e| e.peer)))
     };
-    let other = answer(&|bytes| bytes[10] = 2);
+    let other = response(&|bytes| bytes[10] = 2);
     assert_eq!(other, [Some(Err(HandshakeRefusal::NotDialled { wanted: 1, found: 2 })), None]);
-    let later = answer(&|bytes| bytes[4..8].copy_from_slice(&[9, 0, 8, 0]));
+    let later = response(&|bytes| bytes[4..8].copy_from_slice(&[9, 0, 8, 0]));
     assert_eq!(
         later,
         [Some(Err(HandshakeRefusal::TooNew { uses: 8, reads: 2 })), Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Version)))]
     );
-    assert_eq!(answer(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0], Some(Err(HandshakeRefusal::Stranger)));
-    assert_eq!(answer(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0], Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Other(99)))));
+    assert_eq!(response(&|bytes| *bytes = b"HTTP/1.1 400 Bad Request".to_vec())[0], Some(Err(HandshakeRefusal::Stranger)));
+    assert_eq!(response(&|bytes| *bytes = b"FREF\x63\0\0\0".to_vec())[0], Some(Err(HandshakeRefusal::ByPeer(RemoteRefusal::Other(99)))));
 }
 
 #[test]
@@ -172,16 +172,16 @@ fn input_from_an_unauthenticated_peer_is_bounded() {
 
 #[test]
 fn a_handshake_cannot_be_replayed() {
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let (dials, first) = dial(us(2), 1, secret());
     let listens = PeerHandshake::listen(us(1), vec![2], secret(), [8; 32]);
     exchange(dials, first, listens, &mut |step, bytes| {
         if step % 2 == 0 {
-            heard.push(bytes.clone())
+            received.push(bytes.clone())
         }
     });
     let mut replay = Side::new(PeerHandshake::listen(us(1), vec![2], secret(), [9; 32]));
-    for mut message in heard {
+    for mut message in received {
         replay.hear(&mut message, 80);
     }
     assert!(matches!(replay.outcome, Some(Err(HandshakeRefusal::SecretWrong))));
@@ -266,20 +266,20 @@ impl Sent {
     }
 }
 
-/// Feeds all bytes to the receiver, cycling through the chunk sizes in `pieces`. Returns the frames and the error, if any.
-fn deliver(receiver: &mut FrameReceiver, mut bytes: &[u8], pieces: &[usize]) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
+/// Feeds all bytes to the receiver, cycling through the chunk sizes in `chunks`. Returns the frames and the error, if any.
+fn deliver(receiver: &mut FrameReceiver, mut bytes: &[u8], chunks: &[usize]) -> (Vec<PeerFrame>, Option<PeerFrameError>) {
     let (mut frames, mut bad) = (Vec::new(), None);
-    for piece in pieces.iter().copied().cycle() {
-        let mut room = receiver.room();
-        let (mut filled, mut left) = (0, piece.min(bytes.len()));
-        for part in room.parts_mut() {
+    for chunk in chunks.iter().copied().cycle() {
+        let mut buffers = receiver.room();
+        let (mut filled, mut left) = (0, chunk.min(bytes.len()));
+        for part in buffers.parts_mut() {
             let count = part.len().min(left);
             part[..count].copy_from_slice(&bytes[filled..filled + count]);
             (filled, left) = (filled + count, left - count);
         }
         assert!(filled > 0 || bytes.is_empty(), "a buffer is always available");
         bytes = &bytes[filled..];
-        bad = receiver.filled(room, filled).err();
+        bad = receiver.filled(buffers, filled).err();
         frames.extend(std::iter::from_fn(|| receiver.next_frame()));
         if bytes.is_empty() || bad.is_some() {
             break;
@@ -302,18 +302,18 @@ proptest! {
 
     #[test]
     fn messages_arrive_intact_however_the_stream_is_split(
-        messages in prop::collection::vec(any_message(), 1..12), pieces in prop::collection::vec(1..20_000usize, 1..20)
+        messages in prop::collection::vec(any_message(), 1..12), chunks in prop::collection::vec(1..20_000usize, 1..20)
     ) {
         let (mut from, to) = session();
         let bytes: Vec<u8> = messages.iter().flat_map(|message| message.sealed(&mut from.send)).collect();
-        let (frames, bad) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &pieces);
+        let (frames, bad) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &chunks);
         prop_assert!(bad.is_none());
         prop_assert!(frames == messages.iter().map(Sent::frame).collect::<Vec<_>>());
     }
 
     #[test]
     fn a_corrupted_frame_is_never_delivered(
-        messages in prop::collection::vec(any_message(), 1..6), at in any::<prop::sample::Index>(), bit in 0..8u32, piece in 1..20_000usize
+        messages in prop::collection::vec(any_message(), 1..6), at in any::<prop::sample::Index>(), bit in 0..8u32, chunk in 1..20_000usize
     ) {
         let (mut from, to) = session();
         let sealed: Vec<Vec<u8>> = messages.iter().map(|message| message.sealed(&mut from.send)).collect();
@@ -321,7 +321,7 @@ proptest! {
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         // A modified length can make the receiver wait for more bytes, which a live link would deliver.
-        let (frames, _) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[piece]);
+        let (frames, _) = deliver(&mut FrameReceiver::new(to.receive), &bytes, &[chunk]);
         let mut ends = sealed.iter().scan(0, |end, frame| { *end += frame.len(); Some(*end) });
         let whole = ends.position(|end| at < end).unwrap();
         prop_assert!(frames.len() <= whole);
@@ -395,15 +395,15 @@ fn batches_are_received_into_log_buffers() {
     let mut receiver = FrameReceiver::new(to.receive);
     let (mut at, mut moved) = (0, 0);
     while at < bytes.len() {
-        let mut room = receiver.room();
-        let [fields, batch, link] = room.parts_mut().map(|part| {
+        let mut buffers = receiver.room();
+        let [fields, batch, link] = buffers.parts_mut().map(|part| {
             let count = part.len().min(bytes.len() - at);
             part[..count].copy_from_slice(&bytes[at..at + count]);
             at += count;
             count
         });
         moved += link;
-        receiver.filled(room, fields + batch + link).unwrap();
+        receiver.filled(buffers, fields + batch + link).unwrap();
     }
     let frames: Vec<PeerFrame> = std::iter::from_fn(|| receiver.next_frame()).collect();
     assert!(frames == messages.iter().map(Sent::frame).collect::<Vec<_>>());

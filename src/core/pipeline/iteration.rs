@@ -321,7 +321,7 @@ impl Pipeline {
         }
         arrivals.requests(shard, count, |record| {
             let (lookups, record) = ShardLookups::split(record);
-            node.up_with_lookups(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
+            node.on_shard_record(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
             count -= 1;
             node.admits()
         });

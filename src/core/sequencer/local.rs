@@ -4,14 +4,23 @@
 //! an ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
 //! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
 
-use super::*;
-use crate::handoff::message::{LocalSessionInfo, SessionParams, op};
+use super::deadlines::{SessionDeadlines, SessionHolder};
+use super::owners::PendingSessionOwner;
+use super::{Sequencer, SequencerEffect};
+use crate::conn_id::ConnId;
+use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
+use crate::id_map::IdMap;
+use crate::tree::TreeView;
 use crate::tree::owner::NodeOwner;
+use crate::zab::RoleStatus;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
+use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
+use falconer_wire::mutant;
 use falconer_wire::request::{Request, opcode};
-use falconer_wire::txn::ArchivedOp;
+use falconer_wire::txn::{ArchivedOp, Origin};
+use falconer_wire::zxid::Zxid;
 
 /// Settings for local sessions, which are disabled by default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -183,8 +192,8 @@ impl Sequencer {
         SequencerResponse::Attached { session, terms }
     }
 
-    /// Ends a local session. `asker`: the connection that requested this, if any.
-    fn end_local_session(&mut self, session: i64, asker: Option<&Origin>) {
+    /// Ends a local session. `requester`: the connection that requested this, if any.
+    fn end_local_session(&mut self, session: i64, requester: Option<&Origin>) {
         self.local.remove(session);
         if self.clients.is_sent(session)
             && let RoleStatus::Following { serving: true, .. } = self.zab.role_status()
@@ -196,8 +205,9 @@ impl Sequencer {
         }
         self.clients.forget(session);
         for shard in 0..self.config.shards as u16 {
-            let asker = asker.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
-            self.effects.push_back(SequencerEffect::Down { shard, message: FromSequencer::Left { session, ended: true, asker } });
+            let requester = requester.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
+            self.effects
+                .push_back(SequencerEffect::Down { shard, message: FromSequencer::Left { session, ended: true, asker: requester } });
         }
     }
 

@@ -34,9 +34,7 @@ pub(crate) use pinned::{PinPressure, PinnedBudget};
 pub use server_lists::{ListAnnouncement, PendingListChange};
 pub use validation::{ValidationJob, ValidationResult};
 
-use crate::conn_id::ConnId;
 use crate::handoff::message::{FromSequencer, SequencerResponse, SubmitRequest, ToSequencer};
-use crate::id_map::IdMap;
 use crate::log::EpochPromise;
 use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
@@ -46,7 +44,7 @@ use crate::zab::quorum::Ensemble;
 use crate::zab::{self, LearnerStats, RoleStatus, Zab, ZabStartState};
 use clients::ClientIdentities;
 use deadlines::{SessionDeadlines, SessionHolder};
-use falconer_wire::batch::{Batch, BatchBuilder, LogPosition};
+use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::EXPIRED_NODES_PER_TURN;
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
@@ -56,7 +54,7 @@ use gate::ClientGate;
 use leadership::{EpochStage, Leader, Leadership};
 use local::LocalSessions;
 use memory::EnsembleMemory;
-use owners::{PendingSessionOwner, SessionOwners};
+use owners::SessionOwners;
 use pacing::LargeTxnPacing;
 use proposals::Proposals;
 use replication::{SessionActivity, TentativeResponse};
@@ -408,7 +406,7 @@ impl Sequencer {
         self.zab.set_full(space_low);
     }
 
-    /// Reports how far `state` has been applied. Call before `up` in every loop iteration.
+    /// Reports how far `state` has been applied. Call before `on_shard_message` in every loop iteration.
     pub fn applied(&mut self, state: &TreeState, now_ms: u64, wall_ms: i64) {
         self.view_applied(state, state.memory_bytes(), now_ms, wall_ms);
     }
@@ -446,21 +444,22 @@ impl Sequencer {
     }
 
     /// Handles one record from a shard's ring.
-    pub fn up(&mut self, shard: u16, up: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
-        self.up_with_lookups(shard, &up, None, state, now_ms, wall_ms);
+    #[doc(hidden)]
+    pub fn on_shard_message(&mut self, shard: u16, message: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
+        self.on_shard_record(shard, &message, None, state, now_ms, wall_ms);
     }
 
-    /// Like [`Sequencer::up`], for a record that may have a prefix with lookups.
-    pub(crate) fn up_with_lookups(
+    /// Like [`Sequencer::on_shard_message`], for a record that may have a prefix with lookups.
+    pub(crate) fn on_shard_record(
         &mut self,
         shard: u16,
-        up: &ToSequencer<'_>,
+        message: &ToSequencer<'_>,
         lookups: Lookups<'_>,
         state: &TreeView,
         now_ms: u64,
         wall_ms: i64,
     ) {
-        match *up {
+        match *message {
             ToSequencer::Submit(ref submit) if submit.route != self.gate.generation() => {}
             ToSequencer::Submit(ref submit) => self.on_request(shard, submit, lookups, state, now_ms, wall_ms),
             ToSequencer::Touch { session } if self.local.touch(session, shard, now_ms) => {}
@@ -469,7 +468,7 @@ impl Sequencer {
                     let session_ms = deadlines.turn(now_ms);
                     deadlines.touch(session, SessionHolder::Shard(shard), session_ms);
                 }
-                None => self.touches.heard(session),
+                None => self.touches.touch(session),
             },
             ToSequencer::LargeRequest => {
                 self.zab.announce_large_request(now_ms);

@@ -3,10 +3,15 @@
 //! All writes wait while one is applied, so the leader orders one at a time, whichever server it comes from, and pauses after each.
 //! Meanwhile further large requests are deferred and other requests overtake them. Requests of one session are never reordered.
 
+use super::config::SequencerQueueLimits;
 use super::waiting::ParkedRequest;
-use super::*;
+use super::{ExpiryBacklog, Sequencer};
 use crate::cost;
+use crate::handoff::message::SubmitRequest;
+use crate::tree::TreeView;
+use falconer_wire::mutant;
 use falconer_wire::request::Request;
+use falconer_wire::zxid::Zxid;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LargeTxnPacing {

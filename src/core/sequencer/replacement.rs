@@ -3,9 +3,11 @@
 //! Later requests must be validated against the new tree, so nothing more is proposed until it is applied. The ACL of `/` must grant the
 //! caller all permissions by name.
 
-use super::*;
+use super::Sequencer;
 use crate::prepare::RequestContext;
+use crate::tree::TreeView;
 use falconer_wire::code::Code;
+use falconer_wire::txn::{Op, Origin};
 use falconer_wire::version;
 
 impl Sequencer {

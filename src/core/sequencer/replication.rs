@@ -1,21 +1,31 @@
 //! The sequencer's interface to other servers: requests waiting for a leader, responses waiting for a leadership check, session activity
 //! reports, and the effects of the replication layer. Elections, commits and log truncation are decided by `zab`.
 
+use super::deadlines::SessionHolder;
+use super::leadership::{Leader, Leadership};
+use super::memory::MemoryLimits;
+use super::server_lists::ListAnnouncement;
 use super::waiting::ParkedRequest;
-use super::*;
-use crate::handoff::message::op;
+use super::{Sequencer, SequencerEffect};
+use crate::conn_id::ConnId;
+use crate::handoff::message::{FromSequencer, SequencerResponse, SubmitRequest, ToSequencer, op};
+use crate::log::repair::MissingBatch;
+use crate::log::snapshot::SnapshotPointer;
+use crate::tree::{TreeState, TreeView};
 use crate::zab::message::{EncodedPeerMessage, ForwardResponseCode, PeerDecodeError, PeerMessage};
 use crate::zab::voters::members_in;
 use crate::zab::watermarks::AckWatermark;
-use crate::zab::{RoleChange, ZabEffect};
+use crate::zab::{RoleChange, RoleStatus, ZabEffect};
+use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::mutant;
 use falconer_wire::raw_batch::RawBatch;
 use falconer_wire::request::opcode;
-use falconer_wire::txn::ArchivedOp;
+use falconer_wire::txn::{ArchivedOp, Op, Origin};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
 
 /// A response that is held until a quorum has confirmed heartbeat `round`.
 pub(super) struct BarrierResponse {
@@ -41,7 +51,7 @@ pub(super) struct SessionActivity {
     /// Per shard, on the local clock.
     drained_ms: Vec<u64>,
     /// The heartbeat round that the next report covers, and when it arrived.
-    heard: Option<(u64, u64)>,
+    received: Option<(u64, u64)>,
     reported: u64,
     reported_ms: u64,
     /// The epoch whose heartbeats these are.
@@ -50,10 +60,10 @@ pub(super) struct SessionActivity {
 
 impl SessionActivity {
     pub fn new(shards: usize) -> SessionActivity {
-        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], heard: None, reported: 0, reported_ms: 0, epoch: 0 }
+        SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], received: None, reported: 0, reported_ms: 0, epoch: 0 }
     }
 
-    pub fn heard(&mut self, session: i64) {
+    pub fn touch(&mut self, session: i64) {
         self.sessions.insert(session);
     }
 
@@ -66,12 +76,12 @@ impl SessionActivity {
     /// indefinitely for that, so active sessions are reported with the previous round after `delay_ms_max`.
     fn report(&mut self, epoch: u32, round: u64, delay_ms_max: u64, now_ms: u64) -> Option<(u64, Vec<i64>)> {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            (self.heard, self.reported) = (None, 0);
+            (self.received, self.reported) = (None, 0);
         }
-        if round != self.reported && self.heard.is_none() {
-            self.heard = Some((round, now_ms));
+        if round != self.reported && self.received.is_none() {
+            self.received = Some((round, now_ms));
         }
-        match self.heard.take_if(|(_, at_ms)| self.drained_ms.iter().all(|drained_ms| *drained_ms >= *at_ms)) {
+        match self.received.take_if(|(_, at_ms)| self.drained_ms.iter().all(|drained_ms| *drained_ms >= *at_ms)) {
             Some((round, _)) => self.reported = round,
             None if !self.sessions.is_empty() && now_ms >= self.reported_ms + delay_ms_max => {}
             None => return None,
@@ -373,7 +383,7 @@ impl Sequencer {
 
     /// Returns whether the response has arrived and only waits for a commit.
     fn has_tentative_response(&self, shard: u16, conn: u64, sequence: u32) -> bool {
-        self.tentative.iter().any(|answer| (answer.shard, answer.conn, answer.sequence) == (shard, conn, sequence))
+        self.tentative.iter().any(|response| (response.shard, response.conn, response.sequence) == (shard, conn, sequence))
     }
 
     /// Publishes the held batches that no longer wait for a response.
@@ -408,7 +418,7 @@ impl Sequencer {
     /// Releases the leader's responses that depend only on committed transactions.
     fn release_tentative(&mut self, committed: Zxid) {
         while let Some(TentativeResponse { shard, conn, sequence, after, what }) =
-            self.tentative.pop_front_if(|answer| answer.after <= committed)
+            self.tentative.pop_front_if(|response| response.after <= committed)
         {
             if self.forwarded.done(shard, conn, sequence) {
                 self.effects.push_back(SequencerEffect::Down {

@@ -2,22 +2,30 @@
 //!
 //! A write that fails validation also gets a zxid. The validation itself is in `prepare`.
 
-use super::validation::LongRequest;
+use super::Sequencer;
+use super::config::ReapConfig;
+use super::deadlines::SessionHolder;
+use super::owners::PendingSessionOwner;
+use super::pacing::LargeTxnPacing;
+use super::validation::{LongRequest, ValidationState};
 use super::waiting::ParkedRequest;
-use super::*;
 use crate::acl::identities::Identities;
 use crate::cost;
-use crate::handoff::message::{LocalSessionInfo, SessionParams, op};
+use crate::handoff::message::{LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
 use crate::prepare::RequestContext;
 use crate::prepare::lookups::ShardLookups;
-use crate::tree::path;
+use crate::tree::{TreeState, TreeView, path};
+use crate::zab::RoleStatus;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
 use falconer_wire::code::Code;
 use falconer_wire::extension::opcode::{LEAD, REMOVE_RECURSIVE, REPLACE, TRY_REMOVE};
+use falconer_wire::mutant;
 use falconer_wire::request::{Request, opcode};
+use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
 
 /// The lookups that a local shard has performed for a request, if any.
 pub(crate) type Lookups<'a> = Option<&'a ShardLookups<'a>>;

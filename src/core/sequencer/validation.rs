@@ -4,10 +4,15 @@
 //! sequencer hands the request and its `Preparer` to another thread and proposes nothing until both return. If leadership ends in the
 //! meantime, the result is discarded.
 
-use super::*;
+use super::Sequencer;
 use crate::acl::identities::Identities;
-use crate::prepare::RequestContext;
+use crate::prepare::{Preparer, RequestContext};
+use crate::tree::TreeView;
+use falconer_wire::batch::BatchBuilder;
 use falconer_wire::request::Request;
+use falconer_wire::txn::{Origin, Txn};
+use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
 
 /// A large request that has been assigned its zxid.
 pub(super) struct LongRequest {

@@ -62,12 +62,12 @@ impl BootstrapGuard {
 
     /// Whether an existing ensemble has had time to dial this server, or an operator has said that there is none.
     pub fn has_waited_to_bootstrap(&self, cx: &ZabContext) -> bool {
-        let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms) && (!cx.is_quorum_by_itself() || self.has_asked_all(cx));
+        let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms) && (!cx.is_quorum_by_itself() || self.has_all_reports(cx));
         is_over || cx.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
     }
 
     /// Whether every listed server has reported its log, or has had time to connect and has not.
-    fn has_asked_all(&self, cx: &ZabContext) -> bool {
+    fn has_all_reports(&self, cx: &ZabContext) -> bool {
         let is_absent = |server| !cx.outbox.is_up(server) && self.has_run_for(CONNECT_TIMEOUTS * cx.config.election_timeout_ms, cx.now_ms);
         let is_done = |server| server == cx.me() || self.reporters.contains(&server) || is_absent(server);
         cx.voters.servers().all(is_done) || mutant!(SoleVoterAsksNoObserver)

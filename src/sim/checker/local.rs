@@ -92,7 +92,7 @@ impl ClientChecker {
     pub(super) fn upgraded(&mut self, session: i64, timeout_ms: i32, password: [u8; 16], link: CheckedConnId, zxid: Zxid) {
         let before_ms = self.locals.get(&session).map(|local| local.timeout_ms);
         let clock = self.on_session_upgraded(session, timeout_ms, password, zxid);
-        let needs_it = |submit: &super::CheckedSubmit| matches!(&submit.wanted, CheckedRequest::Do(ask) if ask.makes_ephemeral() && submit.outcome == SubmitOutcome::Sent);
+        let needs_it = |submit: &super::CheckedSubmit| matches!(&submit.wanted, CheckedRequest::Do(request) if request.makes_ephemeral() && submit.outcome == SubmitOutcome::Sent);
         if before_ms != Some(timeout_ms) || clock.owner != link || !self.conns[&link].submits.iter().any(needs_it) {
             violated("G7", format_args!("{zxid} upgrades session 0x{session:x} without cause or with a different timeout"));
         }

@@ -29,10 +29,10 @@ mod whole;
 
 pub use replies::{CheckedFrame, CheckedHandshake};
 
-use crate::ask::SimRequest;
 use crate::linear::{RegisterOpId, Registers};
 use crate::model::{Ids, Model, ModelRequestContext};
 use crate::recipes::{Recipe, Recipes};
+use crate::request::SimRequest;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::record::AuthId;
@@ -151,7 +151,7 @@ struct CheckedSubmit {
 /// A request that awaits its response.
 struct AwaitedResponse {
     xid: i32,
-    ask: Rc<SimRequest>,
+    request: Rc<SimRequest>,
     ids: Ids,
     /// Its sequence number, if it goes through the sequencer.
     sequence: Option<u32>,
@@ -373,29 +373,29 @@ impl ClientChecker {
     }
 
     /// Reports a request sent on the connection. `bytes` is the length of its frame.
-    pub fn sent(&mut self, link: CheckedConnId, xid: i32, ask: Rc<SimRequest>, bytes: usize, token: Option<RegisterOpId>) {
+    pub fn sent(&mut self, link: CheckedConnId, xid: i32, request: Rc<SimRequest>, bytes: usize, token: Option<RegisterOpId>) {
         let after = self.shown;
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.grew(bytes);
-        if let SimRequest::Auth { credentials } = &*ask {
+        if let SimRequest::Auth { credentials } = &*request {
             conn.ids = crate::model::access::authenticated(&conn.ids, credentials).into();
             return conn.auths.push_back(conn.ids.clone());
         }
         if let Some(local) = self.locals.get_mut(&conn.session) {
-            local.closing |= matches!(*ask, SimRequest::CloseSession);
+            local.closing |= matches!(*request, SimRequest::CloseSession);
         }
         let ids = conn.ids.clone();
-        let ordered = ask.is_ordered();
+        let ordered = request.is_ordered();
         conn.reads += u32::from(!ordered);
         let sequence = ordered.then(|| conn.first_sequence + conn.submits.len() as u32);
         if ordered {
             conn.submits.push_back(CheckedSubmit {
-                wanted: CheckedRequest::Do(ask.clone()),
+                wanted: CheckedRequest::Do(request.clone()),
                 ids: ids.clone(),
                 outcome: SubmitOutcome::Sent,
             });
         }
-        conn.waiting.push_back(AwaitedResponse { xid, ask, ids, sequence, after, token });
+        conn.waiting.push_back(AwaitedResponse { xid, request, ids, sequence, after, token });
     }
 
     /// Reports bytes received by the server. `in_touch` means that the server can reach the leader.
@@ -440,8 +440,8 @@ impl ClientChecker {
 
     /// Passes a response to a recipe: session, request, error code and record.
     pub fn follow_recipe(&mut self, recipe: &mut Recipe, heard: (i64, &SimRequest, Code, &[u8]), rng: &mut SimRng) {
-        let (session, ask, err, record) = heard;
-        recipe.heard(session, ask, (err, record), &mut self.recipes, &self.model, rng);
+        let (session, request, err, record) = heard;
+        recipe.heard(session, request, (err, record), &mut self.recipes, &self.model, rng);
     }
 
     /// Runs the end-of-run checks.

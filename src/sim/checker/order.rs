@@ -2,8 +2,8 @@
 //! different result is a violation.
 
 use super::{CheckedConnId, CheckedRequest, ClientChecker, ConnEndReason, ConnKey, SimHandshake, SubmitOutcome, violated};
-use crate::ask::SimRequest;
 use crate::model::{ModelChange, ModelOutcome, parent};
+use crate::request::SimRequest;
 use crate::server_list::MOVED_PORT;
 use falconer_wire::batch::Batch;
 use falconer_wire::code::Code;
@@ -115,9 +115,9 @@ impl ClientChecker {
                 self.handshake(txn, link, hello, now_ms);
                 ModelOutcome::Error(Code::OK)
             }
-            CheckedRequest::Do(ask) => {
+            CheckedRequest::Do(request) => {
                 self.check_session_owner(session, link, zxid);
-                if matches!(*ask, SimRequest::CloseSession) && self.model.is_open(session) {
+                if matches!(*request, SimRequest::CloseSession) && self.model.is_open(session) {
                     if !matches!(txn.op, ArchivedOp::CloseSession) {
                         violated("G2", format_args!("{zxid} should close session 0x{session:x}: {}", shown(&txn.op)));
                     }
@@ -125,7 +125,7 @@ impl ClientChecker {
                     self.model.close_session(session);
                     ModelOutcome::Error(Code::OK)
                 } else {
-                    let outcome = self.write(txn, session, &ask, &ids);
+                    let outcome = self.write(txn, session, &request, &ids);
                     if matches!(outcome, ModelOutcome::One(ModelChange::Replaced)) {
                         self.all_sessions_ended(link, zxid);
                     }
@@ -149,7 +149,7 @@ impl ClientChecker {
         let conn = self.conns.get_mut(&link).expect("every key maps to a connection");
         let done = conn.next_commit.saturating_sub(conn.first_sequence) as usize;
         let becomes_one = |submit: &super::CheckedSubmit| match &submit.wanted {
-            CheckedRequest::Do(ask) => ask.is_write() && submit.outcome == SubmitOutcome::Sent,
+            CheckedRequest::Do(request) => request.is_write() && submit.outcome == SubmitOutcome::Sent,
             CheckedRequest::Connect(_) => submit.outcome == SubmitOutcome::Sent,
         };
         let next = conn.submits.iter().skip(done).position(becomes_one).map(|at| conn.first_sequence + (done + at) as u32);
@@ -181,7 +181,7 @@ impl ClientChecker {
         }
         let skipped = (conn.next_commit.max(conn.first_sequence)..sequence).map(|s| &conn.submits[(s - conn.first_sequence) as usize]);
         let writes = |submit: &&super::CheckedSubmit| match &submit.wanted {
-            CheckedRequest::Do(ask) => ask.is_write() && submit.outcome == SubmitOutcome::Sent && !(refusals && ask.may_grow()),
+            CheckedRequest::Do(request) => request.is_write() && submit.outcome == SubmitOutcome::Sent && !(refusals && request.may_grow()),
             CheckedRequest::Connect(_) => !refusals,
         };
         if let Some(skipped) = skipped.into_iter().find(writes) {
@@ -246,13 +246,13 @@ impl ClientChecker {
     }
 
     /// Executes a write on the model and compares the outcome with the transaction.
-    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, ask: &SimRequest, ids: &crate::model::Ids) -> ModelOutcome {
+    fn write(&mut self, txn: &ArchivedTxn<'_>, session: i64, request: &SimRequest, ids: &crate::model::Ids) -> ModelOutcome {
         let zxid = txn.zxid.to_native();
         let open = self.model.is_open(session) || self.is_local(session);
         let outcome = match open {
             true => {
-                self.sequential(ask, &txn.op);
-                match (ask, &txn.op) {
+                self.sequential(request, &txn.op);
+                match (request, &txn.op) {
                     (SimRequest::Reconfig(intent), ArchivedOp::Error { code }) => {
                         self.model.reconfigured(ClientChecker::requester(session, ids), intent, Some(code.to_native()))
                     }
@@ -261,39 +261,39 @@ impl ClientChecker {
                     (SimRequest::Replace, ArchivedOp::Error { code }) if code.to_native() == Code::UNIMPLEMENTED => {
                         ModelOutcome::Error(Code::UNIMPLEMENTED)
                     }
-                    _ => self.model.execute(ClientChecker::requester(session, ids), ask),
+                    _ => self.model.execute(ClientChecker::requester(session, ids), request),
                 }
             }
             false => ModelOutcome::Error(Code::SESSION_EXPIRED),
         };
         self.judged.errors += u64::from(matches!(outcome, ModelOutcome::Error(_) | ModelOutcome::MultiError(_)));
-        self.judged.multis += u64::from(matches!(ask, SimRequest::Multi(_)));
+        self.judged.multis += u64::from(matches!(request, SimRequest::Multi(_)));
         if let Err(why) = same(&outcome, &txn.op) {
-            let id = match (open, ask) {
+            let id = match (open, request) {
                 (false, SimRequest::Create { mode, .. }) if mode.is_ephemeral() => "G1",
                 (false, _) => "G5",
                 (_, SimRequest::Multi(_)) => "E7",
                 _ => "E1",
             };
             let committed = shown(&txn.op);
-            violated(id, format_args!("{zxid}, session 0x{session:x}, {ask:?}: {why}; expected {outcome:?}, committed {committed}"));
+            violated(id, format_args!("{zxid}, session 0x{session:x}, {request:?}: {why}; expected {outcome:?}, committed {committed}"));
         }
         outcome
     }
 
     /// Checks sequential names independently of the model.
-    fn sequential(&mut self, ask: &SimRequest, op: &ArchivedOp<'_>) {
-        match (ask, op) {
-            (ask, ArchivedOp::Change(change)) => self.sequential_one(ask, change),
+    fn sequential(&mut self, request: &SimRequest, op: &ArchivedOp<'_>) {
+        match (request, op) {
+            (request, ArchivedOp::Change(change)) => self.sequential_one(request, change),
             (SimRequest::Multi(requests), ArchivedOp::Multi(changes)) => {
-                requests.iter().zip(changes.iter()).for_each(|(ask, change)| self.sequential_one(ask, change));
+                requests.iter().zip(changes.iter()).for_each(|(request, change)| self.sequential_one(request, change));
             }
             _ => {}
         }
     }
 
-    fn sequential_one(&mut self, ask: &SimRequest, change: &ArchivedChange<'_>) {
-        match (ask, change) {
+    fn sequential_one(&mut self, request: &SimRequest, change: &ArchivedChange<'_>) {
+        match (request, change) {
             (SimRequest::Create { path: requested, mode, .. }, ArchivedChange::Create { path, .. }) if mode.is_sequential() => {
                 self.judged.sequential += 1;
                 // A parent created by the same multi has no counter yet, so it starts at 0.

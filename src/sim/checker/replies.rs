@@ -2,8 +2,8 @@
 
 use super::watching::CheckedWatchMode;
 use super::{AwaitedResponse, CheckedConn, CheckedConnId, ClientChecker, ConnEndReason, SubmitOutcome, violated};
-use crate::ask::SimRequest;
 use crate::linear::RegisterReply;
+use crate::request::SimRequest;
 use falconer_wire::code::Code;
 use falconer_wire::jute::{JuteReader, write_i32, write_string};
 use falconer_wire::record::{ConnectResponse, STATE_SYNC_CONNECTED, xid as xids};
@@ -25,7 +25,7 @@ pub enum CheckedHandshake {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CheckedFrame {
     Reply {
-        ask: Rc<SimRequest>,
+        request: Rc<SimRequest>,
         zxid: Zxid,
         err: Code,
         /// The response body after the header.
@@ -124,7 +124,7 @@ impl ClientChecker {
     }
 
     /// Checks that the connection may see the state at `zxid`.
-    fn view(&mut self, link: CheckedConnId, zxid: Zxid, event: bool, ask: Option<&SimRequest>) {
+    fn view(&mut self, link: CheckedConnId, zxid: Zxid, event: bool, request: Option<&SimRequest>) {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         if zxid > self.model.zxid() {
             violated("B6", format_args!("a client saw {zxid}, but the last committed zxid is {}", self.model.zxid()));
@@ -140,7 +140,7 @@ impl ClientChecker {
                 violated("G5", format_args!("a client saw {zxid} after its session closed at {at}"))
             }
             Some((at, ConnEndReason::ClosedHere))
-                if zxid > at || zxid == at && !event && !matches!(ask, Some(SimRequest::CloseSession | SimRequest::Replace)) =>
+                if zxid > at || zxid == at && !event && !matches!(request, Some(SimRequest::CloseSession | SimRequest::Replace)) =>
             {
                 violated("G5", format_args!("a client saw {zxid} after its session closed at {at}"));
             }
@@ -154,14 +154,14 @@ impl ClientChecker {
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let Some(waiting) = conn.waiting.pop_front() else { violated("E2", format_args!("response without a request: {header:?}")) };
         if waiting.xid != header.xid {
-            violated("E2", format_args!("{header:?} came before the reply to {}: {:?}", waiting.xid, waiting.ask));
+            violated("E2", format_args!("{header:?} came before the reply to {}: {:?}", waiting.xid, waiting.request));
         }
         let zxid = Zxid::from(header.zxid);
         self.judged.replies += 1;
-        self.view(link, zxid, false, Some(&waiting.ask));
+        self.view(link, zxid, false, Some(&waiting.request));
         let conn = self.conns.get_mut(&link).expect("a live connection");
         conn.watching.advance(&self.model, zxid);
-        if !matches!(*waiting.ask, SimRequest::SetWatches(_)) {
+        if !matches!(*waiting.request, SimRequest::SetWatches(_)) {
             conn.watching.none_due("W1", zxid);
         }
         match waiting.sequence {
@@ -169,21 +169,21 @@ impl ClientChecker {
             None => self.local(link, &waiting, header, record),
         }
         if let Some(token) = waiting.token {
-            self.registers.complete(token, register_reply(header.err, record, &waiting.ask));
+            self.registers.complete(token, register_reply(header.err, record, &waiting.request));
         }
-        CheckedFrame::Reply { ask: waiting.ask, zxid, err: header.err, record: record.to_vec() }
+        CheckedFrame::Reply { request: waiting.request, zxid, err: header.err, record: record.to_vec() }
     }
 
     /// Checks the response to a write or a sync.
     fn ordered(&mut self, link: CheckedConnId, sequence: u32, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
         let refusals = self.settings.refusals;
-        if matches!(*waiting.ask, SimRequest::CloseSession) && self.closed_locally(link, sequence, header, record) {
+        if matches!(*waiting.request, SimRequest::CloseSession) && self.closed_locally(link, sequence, header, record) {
             return;
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let submit = conn.forget_until(sequence);
-        if let SimRequest::Sync { path } = &*waiting.ask {
+        if let SimRequest::Sync { path } = &*waiting.request {
             self.judged.syncs += 1;
             let mut echo = Vec::new();
             write_string(&mut echo, path);
@@ -195,7 +195,7 @@ impl ClientChecker {
             }
             return;
         }
-        if let SimRequest::Lead { server } = *waiting.ask {
+        if let SimRequest::Lead { server } = *waiting.request {
             let leader = self.leaders.get(&zxid.epoch()).copied();
             let refused = matches!(header.err, Code::NO_AUTH | Code::NEW_CONFIG_NO_QUORUM | Code::RECONFIG_IN_PROGRESS);
             if !record.is_empty() || !refused && (header.err, leader) != (Code::OK, Some(server)) {
@@ -209,22 +209,22 @@ impl ClientChecker {
         match &submit.outcome {
             SubmitOutcome::Committed { zxid: at, err, record: expected } => {
                 if *at != zxid {
-                    violated("E1", format_args!("{:?} was committed at {at}, answered at {zxid}", waiting.ask));
+                    violated("E1", format_args!("{:?} was committed at {at}, answered at {zxid}", waiting.request));
                 }
                 if *err != header.err {
-                    violated("E1", format_args!("{:?} at {zxid} answered {}, not {err}", waiting.ask, header.err));
+                    violated("E1", format_args!("{:?} at {zxid} answered {}, not {err}", waiting.request, header.err));
                 }
                 if expected != record {
-                    violated("E9", format_args!("{:?} at {zxid} answered {record:?}, not {expected:?}", waiting.ask));
+                    violated("E9", format_args!("{:?} at {zxid} answered {record:?}, not {expected:?}", waiting.request));
                 }
             }
             // A full disk rejects only writes that grow the tree.
-            SubmitOutcome::Sent if refusals && waiting.ask.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
+            SubmitOutcome::Sent if refusals && waiting.request.may_grow() && header.err == Code::SYSTEM_ERROR && record.is_empty() => {
                 submit.outcome = SubmitOutcome::Refused;
                 self.judged.refused += 1;
                 return;
             }
-            outcome => violated("E8", format_args!("{:?} was answered {header:?}, it is {outcome:?}", waiting.ask)),
+            outcome => violated("E8", format_args!("{:?} was answered {header:?}, it is {outcome:?}", waiting.request)),
         }
         self.judged.writes += 1;
         self.acknowledged = self.acknowledged.max(zxid);
@@ -233,13 +233,13 @@ impl ClientChecker {
     /// Checks the response to a request that the shard serves locally.
     fn local(&mut self, link: CheckedConnId, waiting: &AwaitedResponse, header: &ReplyHeader, record: &[u8]) {
         let zxid = Zxid::from(header.zxid);
-        if self.settings.linearizable_reads && zxid < waiting.after && !matches!(*waiting.ask, SimRequest::Ping) {
-            let (ask, after) = (&waiting.ask, waiting.after);
-            violated("E5", format_args!("{ask:?} was served at {zxid}, but a client saw {after} before it was sent"));
+        if self.settings.linearizable_reads && zxid < waiting.after && !matches!(*waiting.request, SimRequest::Ping) {
+            let (request, after) = (&waiting.request, waiting.after);
+            violated("E5", format_args!("{request:?} was served at {zxid}, but a client saw {after} before it was sent"));
         }
         let conn = self.conns.get_mut(&link).expect("a live connection");
         let mut ok = Vec::new();
-        let expected = match &*waiting.ask {
+        let expected = match &*waiting.request {
             SimRequest::Ping => Ok(ok),
             SimRequest::SetWatches(lists) => {
                 let notified = conn.watching.set(&self.model, lists, &waiting.ids);
@@ -268,16 +268,17 @@ impl ClientChecker {
         };
         let got = if header.err == Code::OK { Ok(record) } else { Err(header.err) };
         if got != expected.as_deref().map_err(|err| *err) || header.err != Code::OK && !record.is_empty() {
-            let id = if matches!(*waiting.ask, SimRequest::CheckWatches { .. } | SimRequest::RemoveWatches { .. }) { "W2" } else { "E4" };
-            violated(id, format_args!("{:?} at {zxid} answered {got:?}, the model has {expected:?}", waiting.ask));
+            let id =
+                if matches!(*waiting.request, SimRequest::CheckWatches { .. } | SimRequest::RemoveWatches { .. }) { "W2" } else { "E4" };
+            violated(id, format_args!("{:?} at {zxid} answered {got:?}, the model has {expected:?}", waiting.request));
         }
-        watch(conn, &self.model, &waiting.ask, header.err);
+        watch(conn, &self.model, &waiting.request, header.err);
     }
 }
 
 /// Registers the watch that a read sets, as of the zxid of its response.
-fn watch(conn: &mut CheckedConn, model: &crate::model::Model, ask: &SimRequest, err: Code) {
-    match ask {
+fn watch(conn: &mut CheckedConn, model: &crate::model::Model, request: &SimRequest, err: Code) {
+    match request {
         SimRequest::GetData { path, watch: true } if err == Code::OK => conn.watching.register(model, path, CheckedWatchMode::Data),
         SimRequest::Exists { path, watch: true } if err == Code::OK || err == Code::NO_NODE => {
             conn.watching.register(model, path, CheckedWatchMode::Data)
@@ -290,12 +291,12 @@ fn watch(conn: &mut CheckedConn, model: &crate::model::Model, ask: &SimRequest, 
 }
 
 /// Converts a response to a register result; `None` if the request had no effect.
-fn register_reply(err: Code, record: &[u8], ask: &SimRequest) -> Option<RegisterReply> {
+fn register_reply(err: Code, record: &[u8], request: &SimRequest) -> Option<RegisterReply> {
     let value = || {
         let data = JuteReader::new(record).buffer().ok().flatten()?;
         data.try_into().ok().map(u64::from_be_bytes)
     };
-    match (err, ask.opcode()) {
+    match (err, request.opcode()) {
         (Code::OK, opcode::GET_DATA) => Some(RegisterReply::Value(value())),
         (Code::NO_NODE, opcode::GET_DATA) => Some(RegisterReply::Value(None)),
         (Code::OK, _) => Some(RegisterReply::Done),

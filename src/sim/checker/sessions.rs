@@ -8,26 +8,32 @@ use falconer_wire::zxid::Zxid;
 pub(super) struct CheckedSessionClock {
     pub owner: CheckedConnId,
     /// Time at which a complete request last arrived at a server that could reach the leader.
-    heard_ms: u64,
-    heard_anywhere_ms: u64,
+    received_ms: u64,
+    received_anywhere_ms: u64,
     /// End of the last period without requests that lasted at least the timeout.
     silent_until_ms: Option<u64>,
     timeout_ms: u64,
 }
 
 impl CheckedSessionClock {
-    /// Creates the clock of a session requested at `asked_ms` and committed at `now_ms`.
-    pub fn new(owner: CheckedConnId, timeout_ms: i32, asked_ms: u64, now_ms: u64) -> CheckedSessionClock {
-        CheckedSessionClock { owner, heard_ms: asked_ms, heard_anywhere_ms: now_ms, silent_until_ms: None, timeout_ms: timeout_ms as u64 }
+    /// Creates the clock of a session requested at `requested_ms` and committed at `now_ms`.
+    pub fn new(owner: CheckedConnId, timeout_ms: i32, requested_ms: u64, now_ms: u64) -> CheckedSessionClock {
+        CheckedSessionClock {
+            owner,
+            received_ms: requested_ms,
+            received_anywhere_ms: now_ms,
+            silent_until_ms: None,
+            timeout_ms: timeout_ms as u64,
+        }
     }
 
     pub fn heard(&mut self, now_ms: u64, in_touch: bool) {
-        self.heard_anywhere_ms = now_ms;
+        self.received_anywhere_ms = now_ms;
         if in_touch {
-            if now_ms >= self.heard_ms + self.timeout_ms {
+            if now_ms >= self.received_ms + self.timeout_ms {
                 self.silent_until_ms = Some(now_ms);
             }
-            self.heard_ms = now_ms;
+            self.received_ms = now_ms;
         }
     }
 }
@@ -35,8 +41,8 @@ impl CheckedSessionClock {
 impl ClientChecker {
     /// Moves the session to `link` at `zxid`. The previous connection must see nothing from then on.
     pub(super) fn session_owned(&mut self, session: i64, link: CheckedConnId, timeout_ms: i32, zxid: Zxid, now_ms: u64) {
-        let asked_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
-        if let Some(before) = self.clocks.insert(session, CheckedSessionClock::new(link, timeout_ms, asked_ms, now_ms)) {
+        let requested_ms = self.conns[&link].hello_ms.unwrap_or(now_ms);
+        if let Some(before) = self.clocks.insert(session, CheckedSessionClock::new(link, timeout_ms, requested_ms, now_ms)) {
             self.judged.moved += 1;
             if let Some(conn) = self.conns.get_mut(&before.owner) {
                 conn.end = Some((zxid, ConnEndReason::Moved));
@@ -79,13 +85,13 @@ impl ClientChecker {
 
     pub(super) fn not_too_early(&self, session: i64, clock: &CheckedSessionClock, now_ms: u64) {
         let slack_ms = self.settings.touch_slack_ms + self.drift_ms(clock);
-        let silent = now_ms + slack_ms >= clock.heard_ms + clock.timeout_ms;
+        let silent = now_ms + slack_ms >= clock.received_ms + clock.timeout_ms;
         let was_silent = clock.silent_until_ms.is_some_and(|until| now_ms <= until + self.settings.expiry_slack_ms);
         if !silent && !was_silent {
-            let (heard_ms, timeout_ms) = (clock.heard_ms, clock.timeout_ms);
+            let (received_ms, timeout_ms) = (clock.received_ms, clock.timeout_ms);
             violated(
                 "G3",
-                format_args!("session 0x{session:x} expired at {now_ms} ms, last active at {heard_ms} ms, timeout {timeout_ms} ms"),
+                format_args!("session 0x{session:x} expired at {now_ms} ms, last active at {received_ms} ms, timeout {timeout_ms} ms"),
             );
         }
     }
@@ -95,7 +101,7 @@ impl ClientChecker {
     pub fn none_overdue(&self, now_ms: u64, bound_ms: u64) {
         // The checker does not see a consumer's pings.
         for (session, clock) in self.clocks.iter().filter(|(_, clock)| clock.owner != super::feed::CONSUMER) {
-            let due_ms = clock.heard_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms + self.drift_ms(clock) + bound_ms;
+            let due_ms = clock.received_anywhere_ms.max(self.epoch_ms) + clock.timeout_ms + self.drift_ms(clock) + bound_ms;
             if now_ms > due_ms {
                 violated("G4", format_args!("session 0x{session:x} is open at {now_ms} ms, it was due at {due_ms} ms"));
             }

@@ -104,10 +104,10 @@ impl CheckerFixture {
         self.checker.welcome(self.links[link], &frame[4..], self.now_ms);
     }
 
-    fn send(&mut self, link: usize, ask: SimRequest) -> i32 {
+    fn send(&mut self, link: usize, request: SimRequest) -> i32 {
         let xid = self.next_xid;
         self.next_xid += 1;
-        self.checker.sent(self.links[link], xid, Rc::new(ask), 10, None);
+        self.checker.sent(self.links[link], xid, Rc::new(request), 10, None);
         self.checker.delivered(self.links[link], 10, self.now_ms, true);
         xid
     }
@@ -489,7 +489,7 @@ fn watches_survive_a_reconnect() {
         let link = case.connect(1);
         let zxid = case.commit(link, 1, Op::AttachSession { timeout_ms: 4000 });
         case.welcome(link, 1);
-        let lists = crate::ask::WatchLists { relative_zxid: seen, data: vec!["/a".into()], ..Default::default() };
+        let lists = crate::request::WatchLists { relative_zxid: seen, data: vec!["/a".into()], ..Default::default() };
         let xid = case.send(link, SimRequest::SetWatches(lists));
         (case, link, xid, zxid)
     };

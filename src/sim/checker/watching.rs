@@ -2,9 +2,9 @@
 //! extra, late or wrong event is a violation.
 
 use super::violated;
-use crate::ask::WatchLists;
 use crate::model::access::{READ, permits};
 use crate::model::{Ids, Model, WatchTrigger, WatchTriggerKind, parent};
+use crate::request::WatchLists;
 use falconer_wire::record::event;
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};

@@ -448,7 +448,7 @@ fn set_at(set: &BTreeSet<Rc<str>>, log: &VecDeque<(Zxid, Rc<str>, bool)>, zxid: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ask::SimRequest;
+    use crate::request::SimRequest;
     use falconer_wire::code::Code;
     use falconer_wire::create_mode::CreateMode;
     use falconer_wire::jute::JuteReader;
@@ -478,7 +478,7 @@ mod tests {
     #[test]
     fn past_states_are_readable_until_they_are_discarded() {
         let mut model = Model::new();
-        for (zxid, ask) in [
+        for (zxid, request) in [
             (1, create("/a")),
             (2, create_as("/a/x-", CreateMode::PersistentSequential)),
             (3, SimRequest::SetData { path: "/a".into(), data: None, version: 0 }),
@@ -486,7 +486,7 @@ mod tests {
             (5, SimRequest::Delete { path: "/a".into(), version: 1 }),
         ] {
             model.begin(Zxid(zxid), 100 + zxid as i64);
-            assert!(matches!(model.execute(ME, &ask), ModelOutcome::One(_)), "{ask:?}");
+            assert!(matches!(model.execute(ME, &request), ModelOutcome::One(_)), "{request:?}");
         }
         model.begin(Zxid(6), 106);
         assert_eq!(stat(&model, 0, "/a"), Err(Code::NO_NODE));

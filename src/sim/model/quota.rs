@@ -1,7 +1,7 @@
 //! The model of one hard quota on a subtree that the workload uses. Its usage is recounted for every write, whereas the server keeps sums.
 
 use super::Model;
-use crate::ask::SimRequest;
+use crate::request::SimRequest;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;

@@ -2,7 +2,7 @@
 
 use super::access::{self, permits};
 use super::{Model, ModelNodeVersion, ModelRequestContext, set_at};
-use crate::ask::{SimRequest, write_multi_header};
+use crate::request::{SimRequest, write_multi_header};
 use falconer_wire::code::Code;
 use falconer_wire::jute::{write_buffer, write_i32, write_string};
 use falconer_wire::zxid::Zxid;
@@ -12,14 +12,14 @@ use std::rc::Rc;
 
 impl Model {
     /// Returns the response body of a read served at `zxid`.
-    pub fn read(&self, zxid: Zxid, requester: ModelRequestContext<'_>, ask: &SimRequest) -> Result<Vec<u8>, Code> {
+    pub fn read(&self, zxid: Zxid, requester: ModelRequestContext<'_>, request: &SimRequest) -> Result<Vec<u8>, Code> {
         let mut out = Vec::new();
-        self.answer(zxid, requester, ask, &mut out)?;
+        self.answer(zxid, requester, request, &mut out)?;
         Ok(out)
     }
 
-    fn answer(&self, zxid: Zxid, requester: ModelRequestContext<'_>, ask: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
-        match ask {
+    fn answer(&self, zxid: Zxid, requester: ModelRequestContext<'_>, request: &SimRequest, out: &mut Vec<u8>) -> Result<(), Code> {
+        match request {
             SimRequest::Exists { path, .. } if path.contains('\0') => return Err(Code::BAD_ARGUMENTS),
             SimRequest::Exists { path, .. } => self.readable(zxid, requester, path)?.stat.encode(out),
             SimRequest::GetData { path, .. } => {
@@ -38,10 +38,10 @@ impl Model {
             }
             SimRequest::GetAcl { path } => return self.acl(zxid, requester, path, out),
             SimRequest::MultiRead(requests) => {
-                for ask in requests {
+                for request in requests {
                     let mut record = Vec::new();
-                    match self.answer(zxid, requester, ask, &mut record) {
-                        Ok(()) => write_multi_header(out, ask.opcode(), false, 0),
+                    match self.answer(zxid, requester, request, &mut record) {
+                        Ok(()) => write_multi_header(out, request.opcode(), false, 0),
                         Err(refused) => {
                             write_multi_header(out, -1, false, refused.0);
                             write_i32(out, refused.0);

@@ -12,7 +12,7 @@ use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
 /// Snapshot chunk sizes: many small chunks, or a single one as on a real server.
-const SNAPSHOT_PIECES: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
+const SNAPSHOT_CHUNKS: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
 
 impl World {
     pub(super) fn outs(&mut self, server: u16, incarnation: u64, outs: Vec<ProcessEffect>) {
@@ -26,7 +26,7 @@ impl World {
                     self.send(server, peer, message);
                 }
                 ProcessEffect::Disconnect { peer, why } => {
-                    if !self.liars.contains(&server) && !self.liars.contains(&peer) {
+                    if !self.faulty_peers.contains(&server) && !self.faulty_peers.contains(&peer) {
                         self.invariants.complains(server, peer, why);
                     }
                     self.break_link(server, peer);
@@ -162,7 +162,7 @@ impl World {
             let thread = process.thread(lane);
             let Some(task) = thread.tasks.pop_front() else { return };
             thread.busy = false;
-            thread.worker.piece_bytes = *world.rng.pick(&SNAPSHOT_PIECES);
+            thread.worker.piece_bytes = *world.rng.pick(&SNAPSHOT_CHUNKS);
             let roll = world.rng.roll();
             let machine = world.machines.get_mut(&server).expect("the machine exists");
             let fails = lane == TaskLane::Journal && std::mem::take(&mut machine.fail_next_job);

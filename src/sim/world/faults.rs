@@ -1,10 +1,10 @@
 //! Injects the plan's faults, restarts servers afterwards, and heals everything at the end.
 
 use super::*;
-use crate::ask::ReconfigSpec;
 use crate::damage;
-use crate::lies;
+use crate::faulty_peer;
 use crate::process::SimThread;
+use crate::request::ReconfigSpec;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{ANSWERS_MS, LoadError};
 use falconer_core::testing::disk::DiskFault;
@@ -124,8 +124,8 @@ impl World {
                 Some("deafened")
             }
             SimFault::Lie { server, for_ms } if !self.invariants.ensemble().is_voter(server) && !self.plan.reconfigures => {
-                self.liars.insert(server);
-                self.lie(server, self.now_us + for_ms * 1000);
+                self.faulty_peers.insert(server);
+                self.send_faulty_message(server, self.now_us + for_ms * 1000);
                 Some("lies")
             }
             _ => None,
@@ -159,7 +159,7 @@ impl World {
                 let machine = self.machine(server);
                 machine.full_until_us = now_us + for_ms * 1000;
                 machine.disk.set_full(true);
-                self.after(for_ms * 1000, SimEvent::Room { server });
+                self.after(for_ms * 1000, SimEvent::FreeSpace { server });
                 Some("full disk")
             }
             SimFault::Shortage { server, for_ms } => {
@@ -238,7 +238,7 @@ impl World {
         let (is_repairing, machine) = (self.is_repairing(server), self.machine(server));
         let has_lost = is_repairing || std::mem::take(&mut machine.put_back);
         // A faulty observer may have had a made-up disk admitted in place of its own.
-        assert!(has_lost || self.liars.contains(&server), "A8: server {server} is quarantined although it has lost nothing");
+        assert!(has_lost || self.faulty_peers.contains(&server), "A8: server {server} is quarantined although it has lost nothing");
         falconer_wire::mark!("disk quarantined for lost acknowledged writes");
         self.crash(server, false, 1000);
         self.put_in_empty_disk(server, true);
@@ -246,14 +246,14 @@ impl World {
 
     /// Sends a faulty message from an observer and schedules the next. At `until_us` its connections are reset, because its peers' view of
     /// it is wrong.
-    pub(super) fn lie(&mut self, server: u16, until_us: u64) {
+    pub(super) fn send_faulty_message(&mut self, server: u16, until_us: u64) {
         if self.now_us >= until_us || self.faults_over {
             return (1..=self.plan.servers()).for_each(|peer| self.break_link(server, peer));
         }
         let peer = 1 + self.rng.below(usize::from(self.plan.servers())) as u16;
         let linked = self.machines[&server].process.as_ref().and_then(|process| process.links.current(peer));
         if let Some(generation) = linked.filter(|linked| self.net.generation(server, peer) == Some(*linked)) {
-            let frame = lies::invent(&self.invariants.known(), &mut |n| self.rng.below(n));
+            let frame = faulty_peer::invent(&self.invariants.known(), &mut |n| self.rng.below(n));
             if let Some(at_us) = self.net.send(server, peer, &frame, self.now_us, &mut self.rng) {
                 self.at(at_us, SimEvent::Arrive { from: server, to: peer, generation });
             }
@@ -292,10 +292,10 @@ impl World {
 
     /// During [`SimFault::Usurp`], often deposes a new leader just as a follower acknowledges batches of earlier epochs but none of the new
     /// one. The other servers lose their unsynced writes.
-    pub(super) fn claim_epoch_between(&mut self, server: u16, heard_us: u64) {
+    pub(super) fn claim_epoch_between(&mut self, server: u16, received_us: u64) {
         if self.claimed_until_us > self.now_us && !self.faults_over && self.rng.chance(20) {
             let delay_us = self.rng.below(60) as u64;
-            self.at(heard_us + delay_us, SimEvent::Depose { server, alone: true });
+            self.at(received_us + delay_us, SimEvent::Depose { server, alone: true });
         }
     }
 
@@ -349,7 +349,7 @@ impl World {
         }
     }
 
-    pub(super) fn make_room(&mut self, server: u16) {
+    pub(super) fn free_space(&mut self, server: u16) {
         let now_us = self.now_us;
         let machine = self.machine(server);
         if machine.full_until_us <= now_us {

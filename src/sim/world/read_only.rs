@@ -4,7 +4,7 @@
 //! its read-only clients once it has a leader again.
 
 use super::*;
-use crate::ask::SimRequest;
+use crate::request::SimRequest;
 use falconer_core::shard::Shard;
 use falconer_core::shard::conn::ConnPhase;
 use falconer_wire::code::Code;

@@ -141,7 +141,7 @@ impl TestEnsemble {
         let (sequence, route) = (requester.requests, member.route);
         let submit = SubmitRequest { conn: requester.conn, sequence, route, opcode: op, session, local: None, ids: ids.as_deref(), body };
         requester.requests += 1;
-        member.node.up(requester.shard, ToSequencer::Submit(submit), &member.state, self.now_ms, 1_000_000);
+        member.node.on_shard_message(requester.shard, ToSequencer::Submit(submit), &member.state, self.now_ms, 1_000_000);
         self.settle();
     }
 
@@ -317,7 +317,7 @@ fn a_local_session_moves_during_its_upgrade() {
     let TestMember { node, state, route, .. } = ensemble.members.get_mut(&3).unwrap();
     let submit = SubmitRequest { conn: old.conn, sequence: 1, route: *route, opcode: 0, session, local: None, ids: None, body: &terms };
     let create = SubmitRequest { opcode: ephemeral.opcode(), ids: Some(&ids), body: &body, ..submit };
-    node.up(0, ToSequencer::Submit(create), state, ensemble.now_ms, 1_000_000);
+    node.on_shard_message(0, ToSequencer::Submit(create), state, ensemble.now_ms, 1_000_000);
     let attach = SubmitRequest { conn: new.conn, opcode: op::ATTACH_SESSION, ..submit }.record();
     let forward = PeerMessage::Forward { epoch: node.stats().epoch, boot: 1, shard: 0, submit: &attach };
     node.peer_frame(1, &EncodedPeerMessage::new(&forward).to_frame()[4..], None, state, ensemble.now_ms, 1_000_000).expect("a message");

@@ -26,16 +26,16 @@ pub struct ProtocolFacts {
 
 /// Returns a frame, possibly malformed. `choose(n)` must return a number below `n`.
 pub fn invent(known: &ProtocolFacts, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
-    let mut liar = FaultyPeer { known, choose };
+    let mut faulty = FaultyPeer { known, choose };
     let mut frame = Vec::new();
-    liar.message().encode(&mut frame);
-    match liar.one_in(12) {
+    faulty.message().encode(&mut frame);
+    match faulty.one_in(12) {
         true => {
             // Keep the length prefix intact, because the link needs it.
-            let at = 4 + liar.below(frame.len() - 4);
-            frame[at] ^= 1 << liar.below(8);
+            let at = 4 + faulty.below(frame.len() - 4);
+            frame[at] ^= 1 << faulty.below(8);
         }
-        false if liar.one_in(20) => frame[4] = 50 + liar.below(200) as u8,
+        false if faulty.one_in(20) => frame[4] = 50 + faulty.below(200) as u8,
         false => {}
     }
     frame
@@ -43,11 +43,11 @@ pub fn invent(known: &ProtocolFacts, choose: &mut dyn FnMut(usize) -> usize) -> 
 
 /// Returns an `Append` that continues the log after `after` and commits random, probably inconsistent transactions.
 pub fn invent_history(known: &ProtocolFacts, after: LogPosition, choose: &mut dyn FnMut(usize) -> usize) -> Vec<u8> {
-    let (mut liar, mut frame) = (FaultyPeer { known, choose }, Vec::new());
-    let count = 1 + liar.below(3) as u64;
-    let batch = Some(liar.batch_of(after, after.zxid.0.wrapping_add(1), count));
+    let (mut faulty, mut frame) = (FaultyPeer { known, choose }, Vec::new());
+    let count = 1 + faulty.below(3) as u64;
+    let batch = Some(faulty.batch_of(after, after.zxid.0.wrapping_add(1), count));
     let committed = Zxid(after.zxid.0.saturating_add(count));
-    PeerMessage::Append { epoch: known.epoch, committed, round: liar.number(), batch }.encode(&mut frame);
+    PeerMessage::Append { epoch: known.epoch, committed, round: faulty.number(), batch }.encode(&mut frame);
     frame
 }
 

@@ -75,9 +75,9 @@ impl FrameMac {
 }
 
 /// Returns the prefix and the MAC that frame a message. `head` is the message's length and fields, which `batch` follows.
-pub fn frame_around(seal: &mut FrameMac, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
+pub fn frame_around(frame_mac: &mut FrameMac, head: &[u8], batch: &[u8]) -> ([u8; 4], [u8; MAC_BYTES]) {
     let before = (batch.len() as u32).to_le_bytes();
-    let mac = seal.seal(&[&before, head, batch]);
+    let mac = frame_mac.seal(&[&before, head, batch]);
     (before, mac)
 }
 

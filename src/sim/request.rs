@@ -290,9 +290,9 @@ impl SimRequest {
                 write_bool(out, *watch);
             }
             SimRequest::Multi(requests) | SimRequest::MultiRead(requests) => {
-                for ask in requests {
-                    write_multi_header(out, ask.opcode(), false, -1);
-                    ask.encode(out);
+                for request in requests {
+                    write_multi_header(out, request.opcode(), false, -1);
+                    request.encode(out);
                 }
                 write_multi_header(out, -1, true, -1);
             }
@@ -340,7 +340,7 @@ mod tests {
         let acl = || vec![Acl { perms: 31, scheme: "world".into(), id: "anyone".into() }];
         let create = |op, mode| SimRequest::Create { op, path: path(), data: Some(vec![1]), acl: acl(), mode, ttl_ms: 5 };
         let lists = WatchLists { relative_zxid: Zxid(3), data: vec![path()], recursive: vec![path()], ..WatchLists::default() };
-        for ask in [
+        for request in [
             create(opcode::CREATE, CreateMode::Ephemeral),
             create(opcode::CREATE_TTL, CreateMode::Ttl),
             create(extension::CREATE_IF_NOT_EXISTS, CreateMode::Ephemeral),
@@ -359,12 +359,12 @@ mod tests {
             SimRequest::Reconfig(ReconfigSpec { joining: vec![(1, true)], leaving: vec![2, 3], ..ReconfigSpec::default() }),
         ] {
             let mut frame = Vec::new();
-            ask.encode_frame(9, &mut frame);
+            request.encode_frame(9, &mut frame);
             assert_eq!(frame.len() - 4, u32::from_be_bytes(frame[..4].try_into().unwrap()) as usize);
-            let read = Request::decode(ask.opcode(), &frame[12..]).unwrap_or_else(|e| panic!("{ask:?}: {e:?}"));
+            let read = Request::decode(request.opcode(), &frame[12..]).unwrap_or_else(|e| panic!("{request:?}: {e:?}"));
             let mut again = Vec::new();
             read.encode(&mut again);
-            assert_eq!(again, frame[12..], "{ask:?}");
+            assert_eq!(again, frame[12..], "{request:?}");
         }
     }
 }
