@@ -9,7 +9,7 @@ use crate::linear::{RegisterCall, RegisterOpId};
 use crate::model::access::SUPER;
 use crate::plan::WorkloadFocus;
 use crate::recipes::Recipe;
-use crate::request::{SimRequest, WatchLists};
+use crate::request::{ReconfigSpec, SimRequest, WatchLists};
 use crate::workload::RequestMix;
 use falconer_core::testing::random::SimRng;
 use falconer_wire::code::Code;
@@ -106,6 +106,8 @@ pub struct SimClient {
     pub(crate) must_write: bool,
     /// Directs some of its writes at the subtree with the quota.
     pub(crate) tests_quota: bool,
+    /// Its reconfig requests name no version, so none of them confirms an edited server list.
+    pub(crate) never_confirms: bool,
     id: u64,
     rng: SimRng,
     faults: ClientFaults,
@@ -158,6 +160,7 @@ impl SimClient {
             is_patient: false,
             must_write: false,
             tests_quota: false,
+            never_confirms: false,
             id,
             faults: ClientFaults::roll(focus, &mut rng),
             linearizable_reads,
@@ -351,6 +354,9 @@ impl SimClient {
         }
         let class = self.swarm.pick(rng);
         match self.swarm.ask(class, rng, &self.recent) {
+            Some(SimRequest::Reconfig(spec)) if self.never_confirms => {
+                self.request(SimRequest::Reconfig(ReconfigSpec { version: -1, ..spec }), None, checker, now_ms)
+            }
             Some(request) => self.request(request, None, checker, now_ms),
             None => self.use_register(rng, checker, now_ms),
         }

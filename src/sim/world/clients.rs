@@ -34,6 +34,7 @@ impl ClientSlot {
         }
         client.swarm.servers = plan.servers();
         (client.must_write, client.tests_quota) = (plan.read_only, plan.quota);
+        client.never_confirms = !plan.reconfigures;
         if plan.reconfigures && id == 0 {
             client.operate();
         }
