@@ -392,7 +392,8 @@ impl World {
         let Some(mut process) = machine.process.take() else { return };
         f(self, &mut process);
         process.carry_out();
-        if self.plan.limited_server() == Some(server) {
+        // While its disk is slow, the views stay pinned, as they would by slow backups.
+        if self.plan.limited_server() == Some(server) && self.slowness(server) == 1 {
             process.release_applied();
         }
         process.pipeline.node().assert_invariants();

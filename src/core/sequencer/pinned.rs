@@ -5,7 +5,7 @@
 
 /// The assumed speed of a job that reads the whole tree.
 const JOB_BYTES_PER_MS: usize = 100 << 10;
-const JOB_MS_MIN: usize = 1000;
+const JOB_MS_MIN: usize = 2500;
 /// The longest pause after one batch.
 const PAUSE_US_MAX: u64 = 250_000;
 /// Each aborted snapshot halves the rate. After this many, a snapshot may exceed the budget, because the log grows until one completes.
