@@ -8,8 +8,10 @@ use crate::acl;
 use crate::tree::{NodeRef, TreeView, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::jute::JuteReader;
 use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, PAGE_BYTES_MAX, REMOVE_NODES_MAX, SMALL_SHARE};
-use falconer_wire::request::Request;
+use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
+use falconer_wire::request::{Request, opcode};
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
 
 /// Receiving a request, or responding to a small one.
@@ -95,18 +97,34 @@ pub fn reply_bytes(state: &TreeView, session: i64, request: &Request<'_>) -> usi
     SMALL + record.min(GATHERED_BYTES_MAX)
 }
 
+/// Like [`reply_bytes`], for any operation of a multiRead.
+pub(crate) fn result_bytes(state: &TreeView, session: i64, op: &ReadOp<'_>) -> usize {
+    const NAMES: usize = 64;
+    match op {
+        ReadOp::Request(request) => reply_bytes(state, session, request),
+        ReadOp::ListRecursive(ListRecursive { path, paths_max }) => {
+            let paths = state.find(path).map_or(0, |node| node.descendants().min(*paths_max)) as usize;
+            ((1 + paths) * (path.len() + NAMES)).min(GATHERED_BYTES_MAX)
+        }
+    }
+}
+
 /// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
 /// the largest of those writes.
 pub fn held_reply_bytes(state: &TreeView, session: i64, frame: &[u8], written_bytes: usize) -> usize {
-    let of = |request: &Request<'_>| match request {
-        Request::Ping | Request::Exists { .. } => reply_bytes(state, session, request),
-        _ => reply_bytes(state, session, request).max(written_bytes),
+    let of = |op: ReadOp<'_>| match op {
+        ReadOp::Request(Request::Ping | Request::Exists { .. }) => result_bytes(state, session, &op),
+        _ => result_bytes(state, session, &op).max(written_bytes),
     };
     let Some((op, body)) = frame.get(4..).and_then(|rest| rest.split_first_chunk::<4>()) else { return 0 };
-    match Request::decode_of_keeper(i32::from_be_bytes(*op), body) {
-        Ok(Request::MultiRead(ops)) => ops.iter().map(|op| of(&op)).sum::<usize>().min(MULTI_READ_BYTES_MAX),
-        Ok(request) => of(&request),
-        Err(_) => REQUEST as usize,
+    match i32::from_be_bytes(*op) {
+        // The estimate stops at a size that pauses the connection anyway.
+        opcode::MULTI_READ => ReadOp::decode_all(body)
+            .flatten()
+            .try_fold(0, |bytes, op| Some(bytes + of(op)).filter(|bytes| *bytes < MULTI_READ_BYTES_MAX))
+            .map_or(MULTI_READ_BYTES_MAX, |bytes| bytes.max(REQUEST as usize)),
+        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body)).map(ReadOp::ListRecursive).map_or(REQUEST as usize, of),
+        op => Request::decode(op, body).map(ReadOp::Request).map_or(REQUEST as usize, of),
     }
 }
 

@@ -14,11 +14,12 @@ pub mod acl;
 mod compat;
 pub mod conn_id;
 pub mod cost;
-mod extension;
 pub mod feed;
 pub mod handoff;
 mod id_map;
 pub mod integrity;
+#[doc(hidden)]
+pub mod keeper;
 pub mod log;
 pub mod peer;
 pub mod pipeline;

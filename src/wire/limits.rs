@@ -70,13 +70,19 @@ pub const MULTI_OPS_MAX: usize = 100_000;
 pub const REMOVE_NODES_MAX: usize = 100_000;
 /// Maximum number of ephemeral nodes per session. Closing the session deletes them all in one transaction.
 pub const EPHEMERALS_PER_SESSION_MAX: usize = 100_000;
+/// Replaces the three limits above on a server that stands in for ClickHouse Keeper.
+#[doc(hidden)]
+pub const BULK_NODES_MAX: usize = 1_000_000;
+/// Maximum number of watches that one multiRead sets. A shard sets them all in one loop iteration.
+#[doc(hidden)]
+pub const MULTI_READ_WATCHES_MAX: usize = 30_000;
 /// Number of changed nodes from which a batch is applied on a background thread instead of a core that serves clients.
 pub const LARGE_STEP_NODES: u64 = 5000;
 /// Maximum number of ephemeral nodes expired per pipeline loop iteration. A single session may exceed it.
 pub const EXPIRED_NODES_PER_TURN: usize = 2000;
-/// Maximum size of the child names, stats and data gathered into one response.
+/// Maximum size of the child names, stats and data gathered into one response, unless a multiRead may be larger.
 pub const GATHERED_BYTES_MAX: usize = 32 << 20;
-/// Maximum size of the results of a multiRead, which are copied in one loop iteration. Eight times the default limit of stock clients.
+/// Maximum size of the results of a multiRead with the default `jute.maxbuffer`. It grows in proportion to that setting.
 pub const MULTI_READ_BYTES_MAX: usize = 8 << 20;
 /// Maximum encoded size of the names in a page of children. It is below every client's default response limit.
 pub const PAGE_BYTES_MAX: usize = 512 << 10;

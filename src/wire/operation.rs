@@ -1,6 +1,7 @@
 //! Request categories for metrics and reports. Equivalent opcodes share a category.
 
 use crate::request::extension::opcode as more;
+use crate::request::keeper::LIST_RECURSIVE;
 use crate::request::opcode;
 
 /// A request category.
@@ -77,9 +78,12 @@ impl Operation {
             opcode::EXISTS => Operation::Exists,
             opcode::GET_DATA => Operation::GetData,
             opcode::GET_ACL => Operation::GetAcl,
-            opcode::GET_CHILDREN | opcode::GET_CHILDREN2 | more::FILTERED_LIST | more::LIST_WITH_STATS_AND_DATA | more::CHILDREN_PAGE => {
-                Operation::GetChildren
-            }
+            opcode::GET_CHILDREN
+            | opcode::GET_CHILDREN2
+            | more::FILTERED_LIST
+            | more::LIST_WITH_STATS_AND_DATA
+            | LIST_RECURSIVE
+            | more::CHILDREN_PAGE => Operation::GetChildren,
             opcode::MULTI_READ => Operation::MultiRead,
             opcode::ADD_WATCH | opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES | opcode::SET_WATCHES | opcode::SET_WATCHES2 => {
                 Operation::Watches

@@ -4,11 +4,13 @@
 //! produce the same two errors as in ZooKeeper.
 
 pub mod extension;
+#[doc(hidden)]
+pub mod keeper;
 
 use crate::create_mode::CreateMode;
 use crate::framing::{end_frame, multi_end, multi_header};
 use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
-use crate::limits::MULTI_OPS_MAX;
+use crate::limits::{BULK_NODES_MAX, MULTI_OPS_MAX};
 use crate::txn::AclRef;
 use extension::ExtensionRequest;
 use std::borrow::Cow;
@@ -58,6 +60,7 @@ pub mod opcode {
             GET_ACL => "GETA",
             SET_ACL => "SETA",
             GET_CHILDREN | GET_CHILDREN2 | more::FILTERED_LIST | more::LIST_WITH_STATS_AND_DATA | more::CHILDREN_PAGE => "GETC",
+            super::keeper::LIST_RECURSIVE => "GETC",
             SYNC => "SYNC",
             PING => "PING",
             MULTI => "MULT",
@@ -237,8 +240,8 @@ impl<'a> Request<'a> {
             opcode::SET_ACL => Request::SetAcl { path: r.string()?.unwrap_or_default(), acl: AclList::read(&mut r)?, version: r.i32()? },
             opcode::GET_CHILDREN2 => Request::GetChildren2 { path: r.required()?, watch: r.bool()? },
             opcode::SYNC => Request::Sync { path: r.required()? },
-            opcode::MULTI => Request::Multi(MultiOps::read(&mut r, is_write)?),
-            opcode::MULTI_READ => Request::MultiRead(MultiOps::read(&mut r, is_read)?),
+            opcode::MULTI => Request::Multi(MultiOps::read(&mut r, is_write, BULK_NODES_MAX)?),
+            opcode::MULTI_READ => Request::MultiRead(MultiOps::read(&mut r, is_read, MULTI_OPS_MAX)?),
             opcode::RECONFIG => {
                 let (joining, leaving, members) = (r.string()?, r.string()?, r.string()?);
                 Request::Reconfig(ReconfigRequest { joining, leaving, members, version: r.i64()? })
@@ -260,10 +263,20 @@ impl<'a> Request<'a> {
         })
     }
 
+    /// Like [`Request::decode`], which accepts any multi that some server may accept, but with this server's limit on its operations.
+    #[doc(hidden)]
+    #[inline]
+    pub fn decode_within(op: i32, body: &'a [u8], multi_ops_max: usize) -> Result<Request<'a>, RequestDecodeError> {
+        match op {
+            opcode::MULTI => Ok(Request::Multi(MultiOps::read(&mut JuteReader::new(body), is_write, multi_ops_max)?)),
+            _ => Request::decode(op, body),
+        }
+    }
+
     /// Like [`Request::decode`], but also accepts getChildren2 in a multiRead. ClickHouse Keeper clients send it; ZooKeeper rejects it.
     pub fn decode_of_keeper(op: i32, body: &'a [u8]) -> Result<Request<'a>, RequestDecodeError> {
         match op {
-            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_keeper_read)?)),
+            opcode::MULTI_READ => Ok(Request::MultiRead(MultiOps::read(&mut JuteReader::new(body), is_keeper_read, MULTI_OPS_MAX)?)),
             _ => Request::decode(op, body),
         }
     }
@@ -662,13 +675,13 @@ impl<'a> MultiOps<'a> {
         self.raw.len()
     }
 
-    fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool) -> Result<MultiOps<'a>, Malformed> {
+    fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool, ops_max: usize) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);
         while let Some(op) = MultiOps::read_op(r)? {
             removes_subtree |= matches!(op, Request::Extension(ExtensionRequest::RemoveRecursive { .. }));
             count += 1;
-            if !allowed(op.opcode()) || count > MULTI_OPS_MAX || !mode_is_known(&op) {
+            if !allowed(op.opcode()) || count > ops_max || !mode_is_known(&op) {
                 return Err(Malformed);
             }
         }
@@ -709,7 +722,7 @@ impl<'a> MultiOps<'a> {
 
     /// Validates encoded operations, such as the output of [`MultiOps::encode_ops`].
     pub fn from_encoded(raw: &'a [u8]) -> Result<MultiOps<'a>, Malformed> {
-        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_keeper_read(op))
+        MultiOps::read(&mut JuteReader::new(raw), |op| is_write(op) || is_keeper_read(op), BULK_NODES_MAX)
     }
 }
 

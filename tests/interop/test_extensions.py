@@ -33,6 +33,10 @@ FEATURES = [
     "CREATE_WITH_STATS",
     "TRY_REMOVE",
     "LIST_WITH_STAT_AND_DATA",
+    "GET_CHILDREN_RECURSIVE",
+    "CREATE_TTL",
+    "CREATE_CONTAINER",
+    "MAX_REQUEST_SIZE",
 ]
 
 
@@ -102,7 +106,7 @@ def multi_results(client, op, *ops):
 
 def test_what_keepers_clients_ask_when_they_connect(client):
     flags, stat = client.get_data("/keeper/feature_flags")
-    assert features(flags) == set(FEATURES) - {"MULTI_WATCHES", "PERSISTENT_WATCHES"}
+    assert features(flags) == set(FEATURES) - {"CREATE_TTL", "CREATE_CONTAINER"}
     assert stat == wire.Stat(0, 0, 0, 0, 0, 0, 0, 0, len(flags), 0, 0)
     # Without bits, a number: filtered list, multiRead and check-not-exists.
     assert int(client.get_data("/keeper/api_version")[0]) == 3
@@ -128,7 +132,7 @@ def test_a_stock_client_sees_nothing_of_it(client):
     assert len(client.get_data("/keeper/feature_flags")[0]) == 2
 
 
-@pytest.mark.parametrize("op", [499, 507, 997, 1000, 1999, 2003])
+@pytest.mark.parametrize("op", [499, 508, 997, 1000, 1999, 2003])
 def test_what_is_not_there_is_refused_as_ever(client, op):
     assert client.code(op, bytes(100)) == UNIMPLEMENTED
     assert client.is_closed()
@@ -306,7 +310,7 @@ def test_a_tree_goes_in_one_transaction(client, server, base):
     assert seen == [*gone, (CHILDREN_CHANGED, "", reply.zxid)]
     stat = client.exists(base)
     assert (stat.num_children, stat.cversion, stat.pzxid) == (0, 2, reply.zxid)
-    assert client.code(REMOVE_RECURSIVE, remove_record(base + "/t")) == NO_NODE
+    assert client.code(REMOVE_RECURSIVE, remove_record(base + "/t")) == OK
     assert client.code(REMOVE_RECURSIVE, remove_record("/zookeeper")) == BAD_ARGUMENTS
     assert client.code(REMOVE_RECURSIVE, remove_record("/")) == BAD_ARGUMENTS
     watcher.close()

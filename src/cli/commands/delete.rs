@@ -126,6 +126,12 @@ fn removes_subtrees(to: &mut ClientConnection) -> Result<bool, CliError> {
 
 fn delete_subtree(to: &mut ClientConnection, path: &str, atomic: bool, progress: &mut NodeProgress) -> Result<(), CliError> {
     if atomic {
+        // A recursive removal succeeds for a missing node, which this command reports.
+        if let Err(error) = to.call(&Request::Exists { path: to.full_path(path).into(), watch: false }, path)
+            && !error.is(Code::NO_AUTH)
+        {
+            return Err(error);
+        }
         let remove = ExtensionRequest::RemoveRecursive { path: to.full_path(path).into(), nodes_max: REMOVE_NODES_MAX as u32 };
         match to.call(&Request::Extension(remove), path) {
             // The subtree is too large for one transaction.

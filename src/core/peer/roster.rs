@@ -38,6 +38,8 @@ pub struct Roster {
     own: u16,
     /// The peers in the configuration file.
     configured: Vec<PeerAddress>,
+    /// `configured` has changed since the last update.
+    is_edited: bool,
     /// Reconfiguration is disabled, so the file is current: it admits servers, and its addresses replace those of the membership.
     is_authoritative: bool,
     /// This server started without data and has not served yet. It replays obsolete memberships, so the file admits servers.
@@ -60,6 +62,7 @@ impl Roster {
         Roster {
             own,
             configured,
+            is_edited: false,
             is_authoritative,
             is_joining,
             members,
@@ -77,12 +80,19 @@ impl Roster {
         self.verification_due = true;
     }
 
+    /// Sets the peers of an edited configuration file.
+    #[doc(hidden)]
+    pub fn set_configured(&mut self, configured: Vec<PeerAddress>) {
+        (self.configured, self.is_edited) = (configured, true);
+    }
+
     /// Applies the current replication state. Returns true if [`Roster::peers`] may have changed.
     pub fn update(&mut self, view: &ReplicationView<'_>) -> bool {
         let version = |members: Option<&Members>| members.map_or(0, |members| members.version);
         let is_wanted = !view.serving || self.reported.is_some();
         let reported = view.reported.filter(|reported| is_wanted && reported.version > version(view.membership));
-        let changed = view.serving && self.is_joining
+        let changed = std::mem::take(&mut self.is_edited)
+            || view.serving && self.is_joining
             || version(view.membership) != version(self.newest.as_ref())
             || version(reported) != version(self.reported.as_ref())
             || view.requested != self.requested.as_ref();

@@ -6,12 +6,11 @@ use super::overlay::AclView;
 use super::quota::FreedQuota;
 use super::{PlannedChange, Preparer, RequestContext, parent_of};
 use crate::acl::perm;
-use crate::extension::stat_matches;
+use crate::keeper::stat_matches;
 use crate::tree::{NodeRef, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::extension::ExtensionRequest;
-use falconer_wire::limits::REMOVE_NODES_MAX;
 use falconer_wire::record::Stat;
 use falconer_wire::request::{CreateRequest, opcode};
 use std::borrow::Cow;
@@ -71,7 +70,10 @@ impl Preparer {
         path: &Cow<'r, str>,
         nodes_max: u32,
     ) -> Result<PlannedChange<'r>, Code> {
-        let node = self.deletable(context, path)?;
+        let node = match self.deletable(context, path) {
+            Err(Code::NO_NODE) => return Ok(PlannedChange::DeleteSkipped),
+            node => node?,
+        };
         let nodes_max = (nodes_max as usize).clamp(1, self.weight_left());
         if node.num_children == 0 {
             self.remove(context, path);
@@ -89,7 +91,7 @@ impl Preparer {
 
     /// Returns the remaining weight that removals in this request may have: see [`paths::weight`].
     fn weight_left(&self) -> usize {
-        REMOVE_NODES_MAX.saturating_sub(self.weight_removed).max(1)
+        self.rules.removed_weight_max.saturating_sub(self.weight_removed).max(1)
     }
 
     /// Validates the removal of a subtree without proposed changes and returns its weight. Only nodes with children are checked.

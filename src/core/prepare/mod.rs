@@ -13,11 +13,12 @@ use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
 use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
+use crate::keeper::WriteRules;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
 use crate::tree::{AclId, ParentHints, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
-use falconer_wire::limits::{EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, REMOVE_NODES_MAX, TXN_GROWTH_BYTES_MAX};
+use falconer_wire::limits::TXN_GROWTH_BYTES_MAX;
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
@@ -41,9 +42,6 @@ pub struct PrepareConfig {
     /// See [`Overlay::new`].
     pub hash_key: u64,
 }
-
-/// The largest counter used as a sequence suffix. Above it, sequential creates are rejected.
-const SEQUENCE_MAX: u32 = i32::MAX as u32;
 
 /// How much the changes of a multi may exceed its request. The rest of a transaction is reserved for its own fields.
 const MULTI_GROWTH_BYTES_MAX: usize = TXN_GROWTH_BYTES_MAX - (64 << 10);
@@ -212,6 +210,7 @@ pub struct Preparer {
     pub config: PrepareConfig,
     pub overlay: Overlay,
     pub quotas: QuotaEnforcer,
+    pub(crate) rules: WriteRules,
     /// Weight removed so far by recursive removals in the current multi.
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
@@ -323,7 +322,7 @@ impl Preparer {
 
     /// Moves the proposals into the returned value, leaving only the settings and statistics.
     pub fn take(&mut self) -> Preparer {
-        std::mem::replace(self, Preparer { quotas: self.quotas.usage_only(), ..Preparer::new(self.config.clone()) })
+        std::mem::replace(self, Preparer { quotas: self.quotas.usage_only(), rules: self.rules, ..Preparer::new(self.config.clone()) })
     }
 
     /// Validates a single change or a multi, and records its effects in the overlay.
@@ -369,11 +368,11 @@ impl Preparer {
         let mut parent = self.view(context, parent_path).ok_or(Code::NO_NODE)?;
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
-            true if parent.creates > SEQUENCE_MAX => return Err(Code::SYSTEM_ERROR),
-            true => Cow::Owned(format!("{requested}{}", paths::sequential_suffix(parent.creates as i32))),
+            true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
+            true => Cow::Owned(format!("{requested}{:010}", parent.creates)),
             false => requested.clone(),
         };
-        if !paths::validate(&path) {
+        if !self.rules.is_valid_path(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         if self.view(context, &path).is_some() {
@@ -420,7 +419,7 @@ impl Preparer {
     /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
     fn exceeds_ephemeral_limit(&self, context: &RequestContext<'_>, path: &str) -> bool {
         let coming = (1 + self.overlay.changes_owned_by(context.session)) * paths::weight(path) as usize;
-        cost::weight_owned(context.state, context.session) as usize + coming > EPHEMERALS_PER_SESSION_MAX
+        cost::weight_owned(context.state, context.session) as usize + coming > self.rules.ephemeral_weight_max
     }
 
     pub(crate) fn delete<'r>(
@@ -520,7 +519,7 @@ impl Preparer {
         acl: &AclList<'r>,
         version: i32,
     ) -> Result<PlannedChange<'r>, Code> {
-        if !paths::validate(path) {
+        if !self.rules.is_valid_path(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
         let mut acl = self.fix_acl(context, acl)?;
@@ -548,7 +547,7 @@ impl Preparer {
     #[inline(always)]
     pub(crate) fn existing(&self, context: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
-        let missing = || if paths::validate(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
+        let missing = || if self.rules.is_valid_path(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
         let node = self.view(context, path).ok_or_else(missing)?;
         self.require(context, &node, need)?;
         Ok(node)
@@ -560,7 +559,7 @@ impl Preparer {
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
         let mut codes = Vec::with_capacity(ops.count);
-        let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(FRAME_BYTES_BASIC_MAX) + MULTI_GROWTH_BYTES_MAX);
+        let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX);
         for request in ops.iter() {
             if codes.last().is_some_and(|&c| c != Code::OK) {
                 codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
@@ -577,7 +576,7 @@ impl Preparer {
                     }
                     codes.push(match () {
                         _ if bytes > bytes_max => Code::BAD_ARGUMENTS,
-                        _ if self.weight_removed > REMOVE_NODES_MAX => Code::NOT_EMPTY,
+                        _ if self.weight_removed > self.rules.removed_weight_max => Code::NOT_EMPTY,
                         _ => Code::OK,
                     });
                 }

@@ -64,6 +64,16 @@ impl Sequencer {
         self.lists.pending()
     }
 
+    /// Sets the rules that writes must meet while this server leads.
+    #[doc(hidden)]
+    pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
+        self.prepare.rules = rules;
+    }
+
+    pub(crate) fn set_server_list(&mut self, configured: Members) {
+        self.lists.edit(configured);
+    }
+
     /// Proposes this leader's configured membership if the ensemble has none logged yet.
     pub(super) fn propose_initial_members(&mut self, state: &TreeView, wall_ms: i64) {
         if state.members().is_none()

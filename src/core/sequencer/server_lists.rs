@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// A server's configured list and the newest membership in its log. Sent when a link comes up, and when that membership changes.
+/// A server's configured list and the newest membership in its log. Sent when a link comes up, and when either changes.
 ///
 /// ```text
 /// length u32 | kind u8 | flags u8: 1 authoritative, 2 started with data | configured list | 0 u8 | membership, or nothing
@@ -108,6 +108,8 @@ pub(super) struct ServerLists {
     reported: Option<Members>,
     /// This server is turning its standalone history into an ensemble, so its first list applies even with reconfiguration enabled.
     grows: bool,
+    /// A new list of this server that it has not announced. It waits for the first membership.
+    edited: Option<Members>,
 }
 
 impl ServerLists {
@@ -116,7 +118,17 @@ impl ServerLists {
             |configured| (own, ListAnnouncement { configured, is_authoritative: !config.may_change, started_with_data, membership: None });
         let lists = config.configured.clone().map(announce).into_iter().collect();
         let readers = BTreeSet::new();
-        let mut lists = ServerLists { own, lists, readers, membership: None, pending: None, repaired: None, reported: None, grows: false };
+        let mut lists = ServerLists {
+            own,
+            lists,
+            readers,
+            membership: None,
+            pending: None,
+            repaired: None,
+            reported: None,
+            grows: false,
+            edited: None,
+        };
         config.known.iter().for_each(|known| lists.set_membership(known.clone()));
         lists
     }
@@ -151,6 +163,11 @@ impl ServerLists {
         self.reconcile();
     }
 
+    /// Replaces this server's list, as a restart with an edited file would.
+    pub fn edit(&mut self, configured: Members) {
+        self.edited = Some(configured);
+    }
+
     // ---- announcements
 
     /// Registers a link and returns the announcement to send on it, unless the peer's release would not understand it.
@@ -176,14 +193,19 @@ impl ServerLists {
         self.reconcile();
     }
 
-    /// Returns the announcements to send if the newest membership has changed. `logged` is the last one appended to the log.
+    /// Returns the announcements to send if this server's list or the newest membership has changed. `logged` is the last one in the log.
     pub fn announce(&mut self, logged: Option<&Members>) -> Vec<(u16, EncodedPeerMessage)> {
         let (newest, version) = (logged.or(self.membership.as_ref()), |members: &Members| members.version);
-        let Some(own) = self.lists.get_mut(&self.own).filter(|own| own.membership.as_ref().map(version) != newest.map(version)) else {
-            return Vec::new();
-        };
+        let edited = self.edited.take_if(|_| self.membership.is_some());
+        let has_changed = |own: &&mut ListAnnouncement| edited.is_some() || own.membership.as_ref().map(version) != newest.map(version);
+        let Some(own) = self.lists.get_mut(&self.own).filter(has_changed) else { return Vec::new() };
         own.membership = newest.cloned();
-        let message = own.encode();
+        if let Some(configured) = edited.filter(|edited| *edited != own.configured) {
+            // An edit of a running server's file is no result of a lost disk.
+            (own.configured, own.started_with_data) = (configured, true);
+            self.reconcile();
+        }
+        let message = self.lists[&self.own].encode();
         self.readers.iter().map(|peer| (*peer, message.clone())).collect()
     }
 
@@ -386,6 +408,17 @@ mod tests {
     fn the_file_of_an_empty_server_does_not_shrink_the_ensemble() {
         let lists = ServerLists::new(1, &MembersConfig { configured: Some(list("a")), known: Some(list("abc")), may_change: false }, false);
         assert_eq!((lists.next_membership(|_| true), lists.pending().map(|change| &change.waiting_for[..])), (None, Some(&[1][..])));
+    }
+
+    #[test]
+    fn an_edit_at_run_time_is_announced_once_there_is_a_membership() {
+        let mut lists = view("", &["abc", "ab"], false);
+        lists.on_peer_up(2, falconer_wire::version::LINK_EXTENSIONS);
+        lists.edit(list("ab"));
+        assert!(lists.announce(None).is_empty());
+        lists.set_membership(list("abc"));
+        assert_eq!(ListAnnouncement::decode(&lists.announce(None)[0].1.head[4..]).unwrap().configured, list("ab"));
+        assert_eq!((lists.next_membership(|_| true), lists.edited.is_none()), (Some(&list("ab")), true));
     }
 
     #[test]

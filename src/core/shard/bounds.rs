@@ -39,6 +39,18 @@ pub struct ShardLimits {
 }
 
 impl ShardLimits {
+    /// Returns the limit on the results of a multiRead. It follows the request limit as far as the memory for responses allows.
+    pub(super) fn multi_read_bytes_max(&self) -> usize {
+        const FRAMES: usize = limits::MULTI_READ_BYTES_MAX / limits::FRAME_BYTES_MAX;
+        self.frame_bytes_max.saturating_mul(FRAMES).min(self.queued_bytes_max / 2).max(limits::MULTI_READ_BYTES_MAX)
+    }
+
+    /// Returns whether a list of this size is too long.
+    #[inline]
+    pub(super) fn exceeds_list_limit(&self, bytes: usize) -> bool {
+        bytes > limits::GATHERED_BYTES_MAX && bytes > self.multi_read_bytes_max()
+    }
+
     /// Returns the output limit of one connection, given the total `queued_bytes` of all.
     pub fn output_bytes(&self, queued_bytes: u64) -> usize {
         if queued_bytes > self.queued_bytes_max as u64 {

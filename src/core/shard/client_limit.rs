@@ -11,6 +11,8 @@ pub(super) enum ClientLimit {
     Connections,
     Handshake,
     Frame,
+    /// Input that violates Keeper's framing.
+    Framing,
     Unparsed,
     Queued,
     Events,

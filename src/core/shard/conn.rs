@@ -5,6 +5,7 @@
 use super::backlog::{CHUNK_BYTES, OutputBacklog, OutputPart};
 use super::bounds::ShardLimits;
 use super::input::InputBuffer;
+use super::keeper::KeeperStream;
 use super::replay::ReplayPhase;
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
@@ -191,6 +192,8 @@ pub struct ClientConn {
     /// The client accepts a read-only session, and the server offers them.
     pub(super) accepts_read_only: bool,
     pub(super) replay: ReplayPhase,
+    /// Set if the client has asked for Keeper's framing.
+    pub(super) keeper: Option<Box<KeeperStream>>,
     held: VecDeque<u8>,
     held_reply_bytes: usize,
 }
@@ -237,6 +240,7 @@ impl ClientConn {
             input: InputBuffer::default(),
             accepts_read_only: false,
             replay: ReplayPhase::NotStarted,
+            keeper: None,
             held: VecDeque::new(),
             held_reply_bytes: 0,
         }
@@ -295,7 +299,7 @@ impl ClientConn {
 
     /// Returns the bytes of input that are incomplete or not yet executed.
     pub fn unparsed(&self) -> usize {
-        self.input.waiting().len()
+        self.input.len() + self.keeper.as_ref().map_or(0, |stream| stream.undecoded.len())
     }
 
     /// Returns the bytes of output, withheld responses and held requests.
@@ -322,6 +326,7 @@ impl ClientConn {
         self.held = VecDeque::new();
         self.held_reply_bytes = 0;
         self.input = InputBuffer::default();
+        self.keeper.iter_mut().for_each(|stream| stream.undecoded = InputBuffer::default());
         if self.backlog.has_placeholder() {
             self.backlog.truncate_at_placeholder();
             self.output = Vec::new();
@@ -365,6 +370,21 @@ impl ClientConn {
 
     /// Takes the next bytes to send and marks them as in flight.
     pub fn take_output(&mut self) -> Vec<u8> {
+        if self.keeper.is_some() { self.take_keeper_output() } else { self.take_frames() }
+    }
+
+    /// Translates at most one chunk, so that no loop iteration compresses much.
+    #[inline(never)]
+    fn take_keeper_output(&mut self) -> Vec<u8> {
+        if self.output.len() > CHUNK_BYTES {
+            self.backlog.push(Some(std::mem::take(&mut self.output)));
+        }
+        let frames = self.take_frames();
+        self.keeper.as_mut().expect("the caller has checked").framing.encode(&frames)
+    }
+
+    #[inline]
+    fn take_frames(&mut self) -> Vec<u8> {
         let output = if self.backlog.is_empty() { std::mem::take(&mut self.output) } else { self.backlog.take() };
         (self.flush_queued, self.in_flight) = (false, output.len());
         self.event_bytes = self.event_bytes.saturating_sub(output.len());

@@ -214,7 +214,7 @@ impl Shard {
     /// Enforces the shared limit on partially received requests by closing the connection with the largest.
     pub(super) fn enforce_unparsed_limit(&mut self, conn: &mut ClientConn) {
         let total = self.conns.usage().unparsed_bytes + conn.unparsed() as u64;
-        if total <= self.config.bounds.unparsed_bytes_max as u64 || conn.unparsed() as u64 <= SMALL_SHARE || conn.paused {
+        if total <= self.config.bounds.unparsed_bytes_max as u64 || conn.unparsed() as u64 <= SMALL_SHARE {
             return;
         }
         match self.conns.largest(ClientConn::unparsed).filter(|(bytes, _)| *bytes > conn.unparsed()) {

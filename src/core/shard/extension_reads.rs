@@ -3,14 +3,14 @@
 
 use super::reads::{ReadContext, ReadResult};
 use crate::cost;
-use crate::extension::stat_matches;
+use crate::keeper::stat_matches;
 use crate::tree::NodeRef;
 use crate::tree::owner::NodeOwner;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::jute;
-use falconer_wire::limits::{GATHERED_BYTES_MAX, PAGE_BYTES_MAX};
+use falconer_wire::limits::PAGE_BYTES_MAX;
 use falconer_wire::record::Stat;
 use falconer_wire::request::opcode;
 
@@ -68,6 +68,12 @@ impl ReadContext<'_> {
         }
     }
 
+    /// Charges for examining more than the names of children, which counts against the size limit of a list.
+    pub(super) fn visit_children(&self, count: u64) -> ReadResult {
+        self.add_work(count * cost::CHILD);
+        if self.bounds.exceeds_list_limit(self.spent.get() as usize) { Err(Code::BAD_ARGUMENTS) } else { Ok(()) }
+    }
+
     /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.
     fn list(&self, path: &str, filter: ChildFilter, columns: Option<ListColumns>, out: &mut Vec<u8>) -> ReadResult {
         let node = self.readable(path)?;
@@ -75,10 +81,7 @@ impl ReadContext<'_> {
         let reveals_more = filter != ChildFilter::All || stats || data;
         let mut listed: Vec<NodeRef<'_>> = Vec::new();
         let mut bytes = 0;
-        self.add_work(u64::from(node.num_children()) * cost::CHILD);
-        if self.spent.get() > GATHERED_BYTES_MAX as u64 {
-            return Err(Code::BAD_ARGUMENTS);
-        }
+        self.visit_children(node.num_children().into())?;
         self.check_size(0)?;
         for child in node.child_nodes() {
             // The child was looked up by its full path.

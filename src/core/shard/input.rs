@@ -23,6 +23,10 @@ impl InputBuffer {
         &self.bytes[self.consumed..]
     }
 
+    pub fn len(&self) -> usize {
+        self.bytes.len() - self.consumed
+    }
+
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }

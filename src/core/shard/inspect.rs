@@ -83,8 +83,14 @@ impl Shard {
             return out;
         }
         let ids = Identities::new(ids);
-        ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, &ids)
-            .answer(xid, op, body, &mut out);
+        ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, &ids).serve(
+            &self.keeper,
+            xid,
+            op,
+            body,
+            &mut out,
+            &mut Default::default(),
+        );
         out
     }
 

@@ -11,6 +11,7 @@ use super::connection_table::ConnectionTable;
 use super::reads::{ChildListCache, ReadContext};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
+use crate::keeper::KeeperProfile;
 use crate::tree::TreeView;
 use crate::watch::Watches;
 use falconer_wire::record::AuthId;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 /// All inputs of a long read, ready to run on any thread.
 pub struct LongRead {
     config: Arc<ShardConfig>,
+    keeper: Arc<KeeperProfile>,
     view: Arc<TreeView>,
     frame: Arc<[u8]>,
     ids: Vec<AuthId>,
@@ -43,7 +45,7 @@ impl LongRead {
         let context = ReadContext::new(&self.config, &self.view, &mut watches, &mut cache, &ids);
         let mut reads = ReadContext { session: self.session, of_keeper: self.of_keeper, ..context };
         let (mut bytes, mut denied) = (Vec::new(), DeniedReads::new(self.config.audit.is_some()));
-        reads.serve(xid, op, body, &mut bytes, &mut denied);
+        reads.serve(&self.keeper, xid, op, body, &mut bytes, &mut denied);
         // An error may have replaced megabytes of partial response.
         bytes.shrink_to_fit();
         LongReply { work: reads.work(bytes.len()), bytes, denied }
@@ -72,11 +74,12 @@ impl LongReads {
     }
 
     /// Starts the next read, unless one is in flight.
-    pub fn start_next(&mut self, config: &Arc<ShardConfig>, conns: &ConnectionTable) -> Option<LongRead> {
+    pub fn start_next(&mut self, config: &Arc<ShardConfig>, keeper: &Arc<KeeperProfile>, conns: &ConnectionTable) -> Option<LongRead> {
         let (request, view) = self.waiting.pop_front_if(|_| self.in_flight.is_none())?;
         let ClientConn { session, of_keeper, .. } = *conns.get(request.conn).expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
-        Some(LongRead { config: config.clone(), view, frame: frame.clone(), ids: ids.list().to_vec(), session, of_keeper })
+        let (config, keeper) = (config.clone(), keeper.clone());
+        Some(LongRead { config, keeper, view, frame: frame.clone(), ids: ids.list().to_vec(), session, of_keeper })
     }
 
     pub fn finish(&mut self) -> LongReadRequest {

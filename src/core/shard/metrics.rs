@@ -151,7 +151,7 @@ impl ShardMetrics {
             ClientLimit::Watches => stats.watches_refused += 1,
             ClientLimit::LoginFailures | ClientLimit::Authentication => stats.auth_failures += 1,
             ClientLimit::Tls => stats.handshakes_failed += 1,
-            ClientLimit::Rate | ClientLimit::AuthPacket => {}
+            ClientLimit::Rate | ClientLimit::AuthPacket | ClientLimit::Framing => {}
         }
         self.limit_log.log(limit, peer, self.now_us / 1000, message);
     }

@@ -4,8 +4,8 @@
 //! them and exactly one responds, after the watch events. A shard orders no writes and does no I/O: it returns actions for the event loop.
 //!
 //! [`Shard`] coordinates components that own their state and never refer to it. Its handlers are grouped by input: `connections`,
-//! `connect`, `authenticate`, `requests` and `serve` for clients, `feeds` and `replay` for readers of past changes, `commit` and `events` for
-//! the pipeline, and `inspect` for operators.
+//! `connect`, `authenticate`, `requests`, `serve` and `keeper` for clients, `feeds` and `replay` for readers of past changes, `commit` and
+//! `events` for the pipeline, and `inspect` for operators.
 
 mod actions;
 mod audit;
@@ -28,6 +28,7 @@ mod feeds;
 mod handshakes;
 mod input;
 mod inspect;
+mod keeper;
 pub mod login_throttle;
 mod long_reads;
 pub mod meter;
@@ -58,6 +59,7 @@ pub use metrics::{EnsembleAuthCounts, ShardStats};
 
 use crate::feed::ChangeHistory;
 use crate::handoff::message::ToSequencer;
+use crate::keeper::KeeperProfile;
 use crate::tree::TreeView;
 use crate::watch::Watches;
 use client_limit::ClientLimit;
@@ -70,6 +72,7 @@ pub struct Shard {
     config: Arc<ShardConfig>,
     /// The configured request size. `config` has a lower one until the ensemble's version allows it.
     configured_frame_bytes: usize,
+    keeper: Arc<KeeperProfile>,
     /// The tree as of the last batch, or of a point within the batch being applied.
     state: Arc<TreeView>,
     /// The last transaction applied.
@@ -125,6 +128,7 @@ impl Shard {
         config.bounds.frame_bytes_max = configured_frame_bytes.min(falconer_wire::limits::FRAME_BYTES_BASIC_MAX);
         Shard {
             configured_frame_bytes,
+            keeper: Arc::default(),
             applied: state.applied(),
             state,
             iteration: 0,

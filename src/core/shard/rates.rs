@@ -9,6 +9,7 @@ use crate::acl::identities::Identities;
 use crate::handoff::message::is_sequenced;
 use crate::tree::path::is_within;
 use falconer_wire::jute::JuteReader;
+use falconer_wire::request::keeper::ReadOp;
 use falconer_wire::request::{Request, opcode};
 use std::fmt;
 use std::net::IpAddr;
@@ -121,12 +122,13 @@ impl RateLimitState {
 
 /// Returns whether a request names `root` or a node below it.
 fn names_subtree(op: i32, body: &[u8], root: &str) -> bool {
-    if !matches!(op, opcode::MULTI | opcode::MULTI_READ) {
-        return JuteReader::new(body).utf8().is_ok_and(|path| is_within(path, root));
-    }
-    match Request::decode(op, body) {
-        Ok(Request::Multi(ops) | Request::MultiRead(ops)) => ops.iter().any(|op| op.path().is_some_and(|path| is_within(path, root))),
-        _ => false,
+    match op {
+        opcode::MULTI_READ => ReadOp::decode_all(body).flatten().any(|op| is_within(op.path(), root)),
+        opcode::MULTI => match Request::decode(op, body) {
+            Ok(Request::Multi(ops)) => ops.iter().any(|op| op.path().is_some_and(|path| is_within(path, root))),
+            _ => false,
+        },
+        _ => JuteReader::new(body).utf8().is_ok_and(|path| is_within(path, root)),
     }
 }
 

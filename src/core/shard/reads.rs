@@ -10,13 +10,14 @@ use crate::acl::root_acl;
 use crate::acl::{self, AuthConfig, perm};
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::extension;
+use crate::keeper::{KeeperProfile, VirtualNode};
 use crate::tree::{AclId, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
-use falconer_wire::limits::{GATHERED_BYTES_MAX, MULTI_READ_BYTES_MAX, SMALL_SHARE};
+use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::record::{Acl, Stat, event, xid as xids};
+use falconer_wire::request::keeper::{LIST_RECURSIVE, ReadOp};
 use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
 use falconer_wire::response;
 use falconer_wire::zxid::Zxid;
@@ -83,7 +84,7 @@ pub struct WatchLimit {
 pub(crate) type ReadResult = Result<(), Code>;
 
 /// Internal code that propagates [`AfterRead::TooLong`] up the call stack. It is never sent to a client.
-const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
+pub(super) const TOO_LONG: Code = Code::RUNTIME_INCONSISTENCY;
 
 impl<'a> ReadContext<'a> {
     /// Creates a context without a connection, a session or a work limit.
@@ -103,15 +104,26 @@ impl<'a> ReadContext<'a> {
 
     /// Serves a request and appends its response to `out`, after any watch events that must precede it.
     pub fn answer(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>) -> AfterRead {
-        self.serve(xid, op, body, out, &mut DeniedReads::default())
+        self.serve(&KeeperProfile::default(), xid, op, body, out, &mut DeniedReads::default())
     }
 
     /// Like [`ReadContext::answer`], and adds the reads that an ACL denies to `denied`.
-    pub(super) fn serve(&mut self, xid: i32, op: i32, body: &[u8], out: &mut Vec<u8>, denied: &mut DeniedReads) -> AfterRead {
+    pub(super) fn serve(
+        &mut self,
+        keeper: &KeeperProfile,
+        xid: i32,
+        op: i32,
+        body: &[u8],
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) -> AfterRead {
         let zxid = self.state.applied();
-        let decode = if self.of_keeper { Request::decode_of_keeper } else { Request::decode };
-        let request = match decode(op, body) {
+        if self.of_keeper && op == opcode::MULTI_READ {
+            return self.serve_keeper_multi_read(keeper, xid, body, out, denied);
+        }
+        let request = match Request::decode_within(op, body, keeper.rules.multi_ops_max) {
             Ok(request) => request,
+            Err(_) if op == LIST_RECURSIVE => return self.serve_list_recursive(xid, body, out, denied),
             Err(RequestDecodeError::Unimplemented) => {
                 // As in ZooKeeper, the response carries the placeholder for "no zxid".
                 response::reply(out, xid, Zxid::MAX, Code::UNIMPLEMENTED);
@@ -136,7 +148,7 @@ impl<'a> ReadContext<'a> {
             set.iter().for_each(|(list, path)| self.restore_watch(list, &path, set.relative_zxid, out, denied));
         }
         let mark = response::begin_reply(out, xid, zxid, Code::OK);
-        match self.body(&request, out, denied) {
+        match self.body(keeper, &request, out, denied) {
             Ok(()) => response::end_frame(out, mark),
             Err(TOO_LONG) => {
                 out.truncate(mark);
@@ -169,7 +181,7 @@ impl<'a> ReadContext<'a> {
     pub(crate) fn check_size(&self, bytes: usize) -> ReadResult {
         match self.work(bytes) > self.work_max {
             true => Err(TOO_LONG),
-            false if bytes > GATHERED_BYTES_MAX => Err(Code::BAD_ARGUMENTS),
+            false if self.bounds.exceeds_list_limit(bytes) => Err(Code::BAD_ARGUMENTS),
             false => Ok(()),
         }
     }
@@ -178,6 +190,11 @@ impl<'a> ReadContext<'a> {
     /// exceeded, each connection may still have a few.
     pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = watches_requested(request);
+        self.exceeded_watch_limit(count, bytes)
+    }
+
+    #[inline]
+    pub(super) fn exceeded_watch_limit(&self, count: usize, bytes: usize) -> Option<WatchLimit> {
         if count == 0 {
             return None;
         }
@@ -194,15 +211,15 @@ impl<'a> ReadContext<'a> {
             })
     }
 
-    fn body(&mut self, request: &Request<'_>, out: &mut Vec<u8>, denied: &mut DeniedReads) -> ReadResult {
+    fn body(&mut self, keeper: &KeeperProfile, request: &Request<'_>, out: &mut Vec<u8>, denied: &mut DeniedReads) -> ReadResult {
         match request {
             Request::Ping | Request::SetWatches(_) | Request::SetWatches2(_) => Ok(()),
-            Request::Exists { path, watch } => self.exists(path, *watch, out),
-            Request::GetData { path, watch } => self.get_data(path, *watch, out),
+            Request::Exists { path, watch } => self.exists(keeper, path, *watch, out),
+            Request::GetData { path, watch } => self.get_data(keeper, path, *watch, out),
             Request::GetChildren { path, watch } => self.get_children(path, *watch, false, out),
             Request::GetChildren2 { path, watch } => self.get_children(path, *watch, true, out),
             Request::GetAcl { path } => self.get_acl(path, out),
-            Request::MultiRead(ops) => self.multi_read(ops.iter(), out, denied),
+            Request::MultiRead(ops) => self.multi_read(keeper, ops.iter().map(ReadOp::Request), out, denied),
             Request::GetEphemerals { prefix } => self.get_ephemerals(prefix, out),
             Request::GetAllChildrenNumber { path } => self.get_all_children_number(path, out),
             Request::WhoAmI => self.who_am_i(out),
@@ -232,13 +249,13 @@ impl<'a> ReadContext<'a> {
         if self.may_read(node) { Ok(node) } else { Err(Code::NO_AUTH) }
     }
 
-    fn exists(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
+    fn exists(&mut self, keeper: &KeeperProfile, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
         if path.contains('\0') {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let found = match (self.readable(path), extension::virtual_node(path)) {
-            (Err(Code::NO_NODE), Some(data)) => Ok(extension::virtual_stat(data)),
-            (found, _) => found.map(|node| self.visible_data(path, node).1),
+        let found = match self.readable(path) {
+            Err(Code::NO_NODE) => self.virtual_node(keeper, path).map(|(_, stat)| stat),
+            found => found.map(|node| self.visible_data(path, node).1),
         };
         if watch && found != Err(Code::NO_AUTH) {
             self.watches.add(path, self.conn, WatchKind::Data);
@@ -247,12 +264,15 @@ impl<'a> ReadContext<'a> {
         Ok(())
     }
 
-    fn get_data(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
-        let virtual_node = extension::virtual_node(path);
-        self.of_keeper |= virtual_node.is_some();
-        let (data, stat) = match (self.readable(path), virtual_node) {
-            (Err(Code::NO_NODE), Some(data)) => (Some(data), extension::virtual_stat(data)),
-            (found, _) => found.map(|node| self.visible_data(path, node))?,
+    fn get_data(&mut self, keeper: &KeeperProfile, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
+        self.of_keeper |= VirtualNode::identifies_client(path);
+        let virtual_node;
+        let (data, stat) = match self.readable(path) {
+            Err(Code::NO_NODE) => {
+                virtual_node = self.virtual_node(keeper, path)?;
+                (Some(&virtual_node.0[..]), virtual_node.1)
+            }
+            found => found.map(|node| self.visible_data(path, node))?,
         };
         jute::write_buffer(out, data);
         stat.encode(out);
@@ -260,6 +280,10 @@ impl<'a> ReadContext<'a> {
             self.watches.add(path, self.conn, WatchKind::Data);
         }
         Ok(())
+    }
+
+    pub(super) fn virtual_node(&self, keeper: &KeeperProfile, path: &str) -> Result<(Vec<u8>, Stat), Code> {
+        keeper.read(path, self.bounds.frame_bytes_max).ok_or(Code::NO_NODE)
     }
 
     /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured
@@ -321,26 +345,33 @@ impl<'a> ReadContext<'a> {
 
     /// Serves a multiRead. Every operation gets its own result, and watch flags are ignored as in ZooKeeper. A result that would make the
     /// response too long becomes an error. Work that is discarded or not visible in the response has the same limit.
-    fn multi_read<'r>(&mut self, ops: impl Iterator<Item = Request<'r>>, out: &mut Vec<u8>, denied: &mut DeniedReads) -> ReadResult {
-        let (mark, mut dropped_bytes) = (out.len(), 0);
+    pub(super) fn multi_read<'r>(
+        &mut self,
+        keeper: &KeeperProfile,
+        ops: impl Iterator<Item = ReadOp<'r>>,
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) -> ReadResult {
+        let (mark, mut dropped_bytes, bytes_max) = (out.len(), 0, self.bounds.multi_read_bytes_max());
         for (done, op) in (0..).zip(ops) {
             let start = out.len();
             let (kept, wasted) = (start - mark, self.work(dropped_bytes) - done * cost::REQUEST);
             // Results are sized in advance only once the response is large, which ordinary requests never reach.
-            let fits = wasted <= MULTI_READ_BYTES_MAX as u64
-                && (kept <= SMALL_SHARE as usize || kept + cost::reply_bytes(self.state, self.session, &op) <= MULTI_READ_BYTES_MAX);
+            let fits = wasted <= bytes_max as u64
+                && (kept <= SMALL_SHARE as usize || kept + cost::result_bytes(self.state, self.session, &op) <= bytes_max);
             let kind = match &op {
-                Request::Extension(one) => result_type_in_multi_read(one),
+                ReadOp::Request(Request::Extension(one)) => result_type_in_multi_read(one),
                 _ => op.opcode(),
             };
             response::multi_header(out, kind, false, Code::OK.0);
             let result = match &op {
                 _ if !fits => Err(Code::BAD_ARGUMENTS),
-                Request::GetData { path, .. } => self.get_data(path, false, out),
-                Request::GetChildren { path, .. } => self.get_children(path, false, false, out),
-                Request::GetChildren2 { path, .. } => self.get_children(path, false, true, out),
-                Request::Exists { path, .. } => self.exists(path, false, out),
-                Request::Extension(one) => self.extension(one, false, out),
+                ReadOp::Request(Request::GetData { path, .. }) => self.get_data(keeper, path, false, out),
+                ReadOp::Request(Request::GetChildren { path, .. }) => self.get_children(path, false, false, out),
+                ReadOp::Request(Request::GetChildren2 { path, .. }) => self.get_children(path, false, true, out),
+                ReadOp::Request(Request::Exists { path, .. }) => self.exists(keeper, path, false, out),
+                ReadOp::Request(Request::Extension(one)) => self.extension(one, false, out),
+                ReadOp::ListRecursive(list) => self.list_recursive(list, out),
                 other => unreachable!("the decoder allows only reads in a multiRead, found {other:?}"),
             };
             self.add_work(cost::REQUEST);
@@ -348,9 +379,9 @@ impl<'a> ReadContext<'a> {
                 return Err(TOO_LONG);
             }
             if result == Err(Code::NO_AUTH) {
-                denied.push(op.opcode(), op.path().unwrap_or_default());
+                denied.push(op.opcode(), op.path());
             }
-            let fits = out.len() - mark <= MULTI_READ_BYTES_MAX;
+            let fits = out.len() - mark <= bytes_max;
             if let Err(code) = result.and(if fits { Ok(()) } else { Err(Code::BAD_ARGUMENTS) }) {
                 dropped_bytes += out.len() - start;
                 out.truncate(start);
@@ -445,7 +476,7 @@ impl<'a> ReadContext<'a> {
             WatchList::PersistentRecursive => return self.watches.add(path, self.conn, WatchKind::PersistentRecursive),
         };
         let Some(node) = self.find(path) else {
-            let is_watched = list == WatchList::Exist || list == WatchList::Data && extension::virtual_node(path).is_some();
+            let is_watched = list == WatchList::Exist || list == WatchList::Data && VirtualNode::at(path).is_some();
             return match is_watched {
                 true => self.watches.add(path, self.conn, kind),
                 false => response::watch_event(out, Zxid::MAX, event::NODE_DELETED, path),

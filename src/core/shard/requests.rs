@@ -2,6 +2,7 @@
 
 use super::client_limit::{ClientLimit, other_protocol};
 use super::conn::{ClientConn, ConnPhase, InputFrame, SubmittedRequest, split_header};
+use super::keeper::detect_framing;
 use super::scheduler::WaitReason;
 use super::submits::STAGED_BYTES_MIN;
 use super::{Shard, ShardAction};
@@ -10,35 +11,50 @@ use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
-use falconer_wire::limits::{TURN_WORK_MAX, WRITE_WORK_MAX};
+use falconer_wire::limits::{REMOVE_NODES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
 
 /// The sequencer is told whenever this much more of one request has arrived.
 const LARGE_REQUEST_STEP_BYTES: usize = 4 << 20;
+/// It is also told of a write with this cost under Keeper's rules, which let a short request delay heartbeats as much as a large one.
+const BULK_WORK_MIN: u64 = REMOVE_NODES_MAX as u64 * cost::NODE;
 
 impl Shard {
     /// Handles bytes received from a socket.
     pub fn receive(&mut self, id: ConnId, bytes: &[u8]) {
         self.with_conn(id, |shard, conn| {
-            if conn.phase == ConnPhase::Closing {
-                return;
+            match conn.phase {
+                ConnPhase::Closing => return,
+                ConnPhase::Handshake => detect_framing(conn, bytes),
+                _ => {}
             }
-            let used = if conn.input.is_empty() { shard.execute(conn, bytes) } else { 0 };
-            let before = conn.unparsed();
-            conn.input.add(&bytes[used..]);
-            if conn.unparsed() / LARGE_REQUEST_STEP_BYTES > before / LARGE_REQUEST_STEP_BYTES {
-                shard.submits.push(ToSequencer::LargeRequest);
+            if let Some(stream) = &mut conn.keeper {
+                stream.undecoded.add(bytes);
+            } else {
+                let used = if conn.input.is_empty() { shard.execute(conn, bytes) } else { 0 };
+                if used < bytes.len() {
+                    shard.buffer_input(conn, &bytes[used..]);
+                }
             }
             shard.run(conn);
-            shard.enforce_unparsed_limit(conn);
+            if !conn.paused {
+                shard.enforce_unparsed_limit(conn);
+            }
         });
     }
 
-    /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
-    pub(super) fn run(&mut self, conn: &mut ClientConn) {
-        self.serve_held(conn);
+    pub(super) fn buffer_input(&mut self, conn: &mut ClientConn, bytes: &[u8]) {
+        let before = conn.input.len();
+        conn.input.add(bytes);
+        if conn.input.len() / LARGE_REQUEST_STEP_BYTES > before / LARGE_REQUEST_STEP_BYTES {
+            self.submits.push(ToSequencer::LargeRequest);
+        }
+    }
+
+    #[inline]
+    fn execute_buffered(&mut self, conn: &mut ClientConn) {
         if !conn.input.is_empty() && conn.phase != ConnPhase::Closing {
             let mut input = std::mem::take(&mut conn.input);
             let used = self.execute(conn, input.waiting());
@@ -48,6 +64,15 @@ impl Shard {
             if !conn.waits {
                 self.submits.unstage(conn.id);
             }
+        }
+    }
+
+    /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
+    pub(super) fn run(&mut self, conn: &mut ClientConn) {
+        self.serve_held(conn);
+        self.execute_buffered(conn);
+        while conn.keeper.is_some() && self.decode_input(conn) {
+            self.execute_buffered(conn);
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
@@ -119,7 +144,7 @@ impl Shard {
         self.write_lookups_enabled && self.is_on_leader
     }
 
-    fn may_execute(&mut self, conn: &mut ClientConn) -> bool {
+    pub(super) fn may_execute(&mut self, conn: &mut ClientConn) -> bool {
         let bounds = &self.config.bounds;
         if conn.waits
             || !matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Open)
@@ -160,7 +185,7 @@ impl Shard {
         }
         self.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
         let (out, zxid, code) = (&mut conn.output, self.applied, Code::BAD_ARGUMENTS);
-        match Request::decode(op, body) {
+        match Request::decode_within(op, body, self.keeper.rules.multi_ops_max) {
             Ok(Request::Multi(ops)) if ops.count > 0 => {
                 response::multi_refused(out, xid, zxid, once(code).chain(repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - 1)));
                 self.audit.on_denied(conn, "multiOperation");
@@ -233,7 +258,7 @@ impl Shard {
             return Err(WaitReason::Iteration);
         }
         self.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
-        let Ok(request) = Request::decode(op, body) else {
+        let Ok(request) = Request::decode_within(op, body, self.keeper.rules.multi_ops_max) else {
             self.submits.unstage(conn.id);
             self.serve_or_hold(conn, frame);
             return Ok(());
@@ -244,6 +269,9 @@ impl Shard {
         if !self.scheduler.try_spend(conn, cost, self.now_us) {
             conn.next_price = cost;
             return Err(WaitReason::Iteration);
+        }
+        if cost >= BULK_WORK_MIN && self.keeper.rules.removed_weight_max > REMOVE_NODES_MAX {
+            self.submits.push(ToSequencer::LargeRequest);
         }
         let mut echo = Vec::new();
         if let Request::Sync { path } = &request {

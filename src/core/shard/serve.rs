@@ -12,6 +12,7 @@ use super::scheduler::WaitReason;
 use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
+use crate::keeper::KeeperProfile;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{self, FeedSelection};
 use falconer_wire::limits::TURN_WORK_MAX;
@@ -108,8 +109,14 @@ impl Shard {
 
     #[inline]
     pub(super) fn read_context<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
+        self.read_context_and_profile(conn, ids).0
+    }
+
+    #[inline]
+    fn read_context_and_profile<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> (ReadContext<'a>, &'a KeeperProfile) {
         let context = ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, ids);
-        ReadContext { conn: conn.id, session: conn.session, work_max: self.config.read_work_max, of_keeper: conn.of_keeper, ..context }
+        let (work_max, of_keeper) = (self.config.read_work_max, conn.of_keeper);
+        (ReadContext { conn: conn.id, session: conn.session, work_max, of_keeper, ..context }, &self.keeper)
     }
 
     /// Serves the request at once if nothing is pending on the connection; otherwise queues it.
@@ -130,8 +137,8 @@ impl Shard {
             return self.serve_feed_request(conn, frame, ids, at_us);
         }
         let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.audit.is_enabled()));
-        let mut reads = self.read_context(conn, ids);
-        let after = reads.serve(xid, op, body, &mut conn.output, &mut denied);
+        let (mut reads, keeper) = self.read_context_and_profile(conn, ids);
+        let after = reads.serve(keeper, xid, op, body, &mut conn.output, &mut denied);
         let reply_bytes = conn.output.len() - before;
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
@@ -196,7 +203,7 @@ impl Shard {
     /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Shard::long_reply`].
     pub fn next_long_read(&mut self) -> Option<LongRead> {
         let has_memory = self.conns.usage().queued_bytes < self.config.bounds.queued_bytes_max as u64;
-        if has_memory { self.long_reads.start_next(&self.config, &self.conns) } else { None }
+        if has_memory { self.long_reads.start_next(&self.config, &self.keeper, &self.conns) } else { None }
     }
 
     pub fn long_reply(&mut self, reply: LongReply) {

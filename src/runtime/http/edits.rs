@@ -6,6 +6,9 @@ use super::link::InternalClient;
 use crate::admin::changes::TreeWrite;
 use crate::admin::web::HttpResponse;
 use falconer_client::SessionTicket;
+use falconer_wire::code::Code;
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::request::Request;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -18,6 +21,12 @@ pub async fn write(call: Call) -> Outcome {
     let body = call.read_body().await?;
     let change = TreeWrite::of(call.head.method.as_str(), call.head.uri.path(), call.query(), &body).expect("the route is a tree write");
     let change = change.map_err(|why| HttpResponse::refusal(400, &why))?;
+    // A recursive removal succeeds for a missing node, which this API reports.
+    if let Request::Extension(ExtensionRequest::RemoveRecursive { path, .. }) = change.request()
+        && call.state.view().await?.find(&path).is_none()
+    {
+        return Ok(change.answer(Err(Code::NO_NODE)));
+    }
     tracing::info!(user = %call.user(), address = %call.peer.ip(), change = %change.told(), "change requested over HTTP");
     let response = with_write_timeout(InternalClient::execute(&call, SessionTicket::default(), SESSION_MS, &change.request())).await?;
     Ok(change.answer(response.record.as_deref().map_err(|code| *code)))

@@ -273,7 +273,10 @@ impl Model {
                 Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(ModelChange::DeleteSkipped),
                 other => other,
             },
-            SimRequest::RemoveRecursive { path, nodes_max } => self.delete_tree(requester, path, *nodes_max as u32),
+            SimRequest::RemoveRecursive { path, nodes_max } => match self.delete_tree(requester, path, *nodes_max as u32) {
+                Err(Code::NO_NODE) => Ok(ModelChange::DeleteSkipped),
+                other => other,
+            },
             SimRequest::SetData { path, data, version } => {
                 let mut node = self.existing(requester, path, access::WRITE)?;
                 if self.in_ensemble && path == CONFIG {

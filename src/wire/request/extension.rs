@@ -1,8 +1,7 @@
 //! Extensions to the ZooKeeper protocol. `docs/reference/extensions.md` specifies the encoding.
 //!
 //! Opcodes 500 to 506 come from ClickHouse Keeper and are encoded as its clients expect. Paged child listing (2000), leadership transfer
-//! (2001), tree replacement (2002) and the typed Stat (2010) are specific to Falconer. Other Keeper opcodes are rejected like any unknown
-//! opcode.
+//! (2001), tree replacement (2002) and the typed Stat (2010) are specific to Falconer. Keeper's recursive list is in `keeper`.
 
 use super::CreateRequest;
 use crate::jute::{JuteReader, Malformed, write_bool, write_i32, write_string};

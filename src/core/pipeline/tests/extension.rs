@@ -64,7 +64,7 @@ fn multi(server: &mut SoloServer, client: SoloClient, ops: &[Request<'_>]) -> Ve
 fn keeper_feature_nodes_are_read_only() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    for (path, data) in [("/keeper/feature_flags", &[0xfa, 0xe0][..]), ("/keeper/api_version", b"3")] {
+    for (path, data) in [("/keeper/feature_flags", &[0xff, 0xf2][..]), ("/keeper/api_version", b"3")] {
         let (header, body) = server.call(one, &get(path, true));
         let mut reader = JuteReader::new(&body);
         assert_eq!((header.err, reader.buffer()), (Code::OK, Ok(Some(data))));
@@ -235,7 +235,7 @@ fn a_recursive_delete_is_atomic_and_deletes_children_first() {
     for request in [remove_recursive("/", 9), remove_recursive("/zookeeper", 9), remove_recursive("/zookeeper/quota", 9)] {
         assert_eq!(server.err(two, &request), Code::BAD_ARGUMENTS);
     }
-    assert_eq!(server.err(two, &remove_recursive("/t", 9)), Code::NO_NODE);
+    assert_eq!(server.err(two, &remove_recursive("/t", 9)), Code::OK);
     for shard in &server.shards {
         assert_eq!(shard.state().digest(), Some(shard.state().compute_digest()));
         assert_eq!(shard.state().digest(), server.shards[0].state().digest());
@@ -261,6 +261,7 @@ fn a_removal_sees_writes_in_flight() {
         remove_recursive("/t/old", 1),
         delete("/t"),
         remove_recursive("/t", 1),
+        delete("/t"),
     ];
     for request in &requests {
         server.send(one, 5, request);
@@ -269,7 +270,7 @@ fn a_removal_sees_writes_in_flight() {
     server.settle();
     let errs: Vec<Code> = server.frames(one).iter().map(|f| f.0.err).collect();
     let (ok, no_node) = (Code::OK, Code::NO_NODE);
-    assert_eq!(errs, [ok, ok, ok, Code::NOT_EMPTY, ok, no_node, ok, ok, ok, ok, no_node]);
+    assert_eq!(errs, [ok, ok, ok, Code::NOT_EMPTY, ok, no_node, ok, ok, ok, ok, ok, no_node]);
     assert_eq!(server.shards[0].state().node_count(), 4);
 }
 

@@ -399,7 +399,7 @@ fn an_overestimated_write_of_a_closed_connection_does_not_block_large_writes() {
     server.send(one, 1, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
     server.hang_up(one);
     server.wait(500);
-    assert_eq!(server.err(other, &set_large("/t", &LARGE)), Code::OK);
+    assert_eq!(server.err(other, &set_large("/", &LARGE)), Code::OK);
 }
 
 #[test]

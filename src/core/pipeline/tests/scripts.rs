@@ -84,7 +84,7 @@ impl ScriptStep {
                 ScriptStep::Delete(path.clone()).play(tree);
                 Code::OK
             }
-            ScriptStep::Delete(path) | ScriptStep::RemoveRecursive(path, _) if !tree.contains_key(path) => Code::NO_NODE,
+            ScriptStep::Delete(path) if !tree.contains_key(path) => Code::NO_NODE,
             ScriptStep::Delete(path) if below(tree, path) > 0 => Code::NOT_EMPTY,
             ScriptStep::RemoveRecursive(path, nodes_max) if below(tree, path) > (*nodes_max).max(1) as usize - 1 => Code::NOT_EMPTY,
             ScriptStep::Delete(path) | ScriptStep::RemoveRecursive(path, _) => {

@@ -1,0 +1,117 @@
+//! The reads that only Keeper has: the recursive list, and multiReads that set watches.
+
+use crate::cost;
+use crate::keeper::KeeperProfile;
+use crate::shard::audit::DeniedReads;
+use crate::shard::reads::{AfterRead, ReadContext, ReadResult, TOO_LONG, WatchLimit, watches_requested};
+use crate::watch::WatchKind;
+use falconer_wire::code::Code;
+use falconer_wire::jute::{self, JuteReader};
+use falconer_wire::limits::MULTI_READ_WATCHES_MAX;
+use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
+use falconer_wire::request::opcode;
+use falconer_wire::response;
+use std::collections::VecDeque;
+
+impl ReadContext<'_> {
+    pub(in crate::shard) fn serve_list_recursive(
+        &mut self,
+        xid: i32,
+        body: &[u8],
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) -> AfterRead {
+        self.respond(xid, out, |reads, out| {
+            let list = ListRecursive::decode(&mut JuteReader::new(body)).map_err(|_| Code::MARSHALLING_ERROR)?;
+            let result = reads.list_recursive(&list, out);
+            if result == Err(Code::NO_AUTH) {
+                denied.push(LIST_RECURSIVE, &list.path);
+            }
+            result
+        })
+    }
+
+    /// Sets the watches first, because the results may be left to another thread.
+    pub(in crate::shard) fn serve_keeper_multi_read(
+        &mut self,
+        keeper: &KeeperProfile,
+        xid: i32,
+        body: &[u8],
+        out: &mut Vec<u8>,
+        denied: &mut DeniedReads,
+    ) -> AfterRead {
+        let (mut count, mut bytes) = (0, 0);
+        for (index, op) in ReadOp::decode_all(body).enumerate() {
+            let Some(op) = op.ok().filter(|_| index < keeper.rules.multi_ops_max) else {
+                return self.respond(xid, out, |_, _| Err(Code::MARSHALLING_ERROR));
+            };
+            let (more, more_bytes) = watches_of(&op);
+            (count, bytes) = (count + more, bytes + more_bytes);
+        }
+        let per_request = WatchLimit { most: MULTI_READ_WATCHES_MAX, what: "watches per multiRead" };
+        if let Some(limit) = self.exceeded_watch_limit(count, bytes).or((count > per_request.most).then_some(per_request)) {
+            self.respond(xid, out, |_, _| Err(Code::SYSTEM_ERROR));
+            return AfterRead::TooManyWatches(limit);
+        }
+        let ops = || ReadOp::decode_all(body).flatten();
+        ops().filter(|op| watches_of(op).0 > 0).take(count).for_each(|op| self.set_watch_of(keeper, &op));
+        let after = self.respond(xid, out, |reads, out| reads.multi_read(keeper, ops(), out, denied));
+        self.add_work(count as u64 * cost::WATCH);
+        after
+    }
+
+    /// Sets the watch that the operation would set on its own.
+    fn set_watch_of(&mut self, keeper: &KeeperProfile, op: &ReadOp<'_>) {
+        let path = op.path();
+        let kind = match (op.opcode(), self.readable(path)) {
+            (opcode::EXISTS | opcode::GET_DATA, Ok(_)) | (opcode::EXISTS, Err(Code::NO_NODE)) => WatchKind::Data,
+            (opcode::GET_DATA, Err(Code::NO_NODE)) if self.virtual_node(keeper, path).is_ok() => WatchKind::Data,
+            (_, Ok(_)) => WatchKind::Child,
+            (_, Err(_)) => return,
+        };
+        self.watches.add(path, self.conn, kind);
+    }
+
+    fn respond(&mut self, xid: i32, out: &mut Vec<u8>, record: impl FnOnce(&mut Self, &mut Vec<u8>) -> ReadResult) -> AfterRead {
+        let mark = response::begin_reply(out, xid, self.state.applied(), Code::OK);
+        match record(self, out).inspect_err(|_| out.truncate(mark)) {
+            Ok(()) => response::end_frame(out, mark),
+            Err(TOO_LONG) => return AfterRead::TooLong,
+            Err(code) => response::reply(out, xid, self.state.applied(), code),
+        }
+        AfterRead::Open
+    }
+
+    /// Appends the paths below a node. A descendant that the client may not read is left out with its subtree.
+    pub(in crate::shard) fn list_recursive(&self, list: &ListRecursive<'_>, out: &mut Vec<u8>) -> ReadResult {
+        let (mut parents, mark, mut count) = (VecDeque::from([self.readable(&list.path)?]), out.len(), 0);
+        jute::write_i32(out, 0);
+        'listing: while let Some(parent) = parents.pop_front() {
+            let mut path = format!("{}/", parent.path().trim_end_matches('/'));
+            let name_at = path.len();
+            for child in parent.child_nodes() {
+                if count == list.paths_max {
+                    break 'listing;
+                }
+                self.visit_children(1 + (name_at + child.name().len()) as u64 / 1024)?;
+                if self.may_read(child) {
+                    path.replace_range(name_at.., child.name());
+                    jute::write_string(out, &path);
+                    count += 1;
+                    parents.extend(Some(child).filter(|child| child.num_children() > 0));
+                }
+                self.check_size(out.len() - mark)?;
+            }
+        }
+        out[mark..mark + 4].copy_from_slice(&count.to_be_bytes());
+        Ok(())
+    }
+}
+
+/// Returns the number of watches that the operation asks for, and their size.
+fn watches_of(op: &ReadOp<'_>) -> (usize, usize) {
+    match op {
+        ReadOp::Request(request) => watches_requested(request),
+        ReadOp::ListRecursive(_) => (0, 0),
+    }
+}
