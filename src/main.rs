@@ -11,6 +11,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    falconer_cli::set_commit(env!("FALCONER_BUILD_COMMIT"));
     match Arguments::read().into_command() {
         Command::Backup(command) => cli::backup(&command).into(),
         Command::Certs(arguments) => cli::certs(&arguments).into(),
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
 }
 
 fn serve(arguments: &Serve) -> ExitCode {
-    let loaded = match arguments.load() {
+    let loaded = match arguments.load_full() {
         Ok(loaded) => loaded,
         Err(error) => {
             logging::print_line(format_args!("{error}"));
@@ -48,17 +49,17 @@ fn serve(arguments: &Serve) -> ExitCode {
     };
     if arguments.settings.check {
         loaded.warnings.iter().for_each(|warning| logging::print_line(format_args!("{warning}")));
-        return cli::print(Serve::describe(&loaded.config), Exit::Clean).into();
+        return cli::print(Serve::describe(&loaded), Exit::Clean).into();
     }
     if let Err(error) = logging::start(&loaded.config) {
         logging::print_line(format_args!("{error}"));
         return Exit::Usage.into();
     }
     loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let running = loaded.config.clone();
-    let reload = || match arguments.load() {
+    let running = loaded.clone();
+    let reload = || match arguments.load_full() {
         Ok(loaded) => {
-            let changed = running.changed_settings(&loaded.config);
+            let changed = running.config.changed_settings_with(Some(&running.extra), &loaded.config, Some(&loaded.extra));
             if !changed.is_empty() {
                 tracing::warn!(settings = changed.join(","), "changed settings are not in effect until the server restarts");
             }
@@ -71,7 +72,8 @@ fn serve(arguments: &Serve) -> ExitCode {
     };
     let import = arguments.import_command(&loaded.config);
     let log_profile = || tracing::info!(profile = %arguments.settings.profile.as_deref().unwrap_or("default"), "started");
-    match falconer_runtime::serve_and_notify(loaded.config, arguments.settings.new, &reload, &log_profile) {
+    falconer_runtime::prepare_process();
+    match falconer_runtime::serve_full(loaded.config, loaded.extra, arguments.settings.new, None, &reload, &log_profile) {
         Ok(()) => Exit::Clean.into(),
         Err(error) => {
             let how = if matches!(error, StartError::ZooKeeper { .. }) { format!(": {import}") } else { String::new() };

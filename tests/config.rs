@@ -468,7 +468,7 @@ fn errors_in_toml_are_reported() {
         ("[log]\nlevel = \"loud\"\n", "f.toml:2: log.level: bad value \"loud\", allowed: off, error, warn, info, debug or trace"),
         (
             "[admin]\nfour_letter_words = \"stats\"\n",
-            "f.toml:2: admin.four_letter_words: bad value \"stats\", allowed: \"*\", or comma-separated commands from conf",
+            "f.toml:2: admin.four_letter_words: bad value \"stats\", allowed: \"*\", or comma-separated commands from apiv",
         ),
     ];
     for (text, want) in cases {

@@ -2,8 +2,8 @@
 
 use crate::table::aligned;
 use clap::Args;
-use falconer_core::log::superblock::Superblock;
-use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, LoadOptions, LoadedConfig, Password, SettingFlag};
+use falconer_core::log::superblock::{self, Superblock};
+use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, FullConfig, LoadOptions, LoadedConfig, Password, SettingFlag};
 use falconer_runtime::os::files::ReadOnlyDisk;
 use falconer_runtime::{Machine, ThreadPlacement};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Arguments of `falconer serve`.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
 pub struct Serve {
-    /// Configuration file: TOML or an unmodified zoo.cfg. Default: a standalone server on 127.0.0.1:2181 with data in ./falconer-data.
+    /// Configuration file: TOML, a zoo.cfg, or ClickHouse Keeper's XML or YAML. Default: a standalone server on 127.0.0.1:2181 with data in ./falconer-data.
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: ServeFlags,
@@ -56,11 +56,18 @@ impl Serve {
     /// Loads and validates the configuration that the server starts with. A server whose list has been shortened to itself starts as a
     /// member while its data still names peers.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
+        self.load_full().map(LoadedConfig::from)
+    }
+
+    /// Like [`Serve::load`], with all settings.
+    #[doc(hidden)]
+    pub fn load_full(&self) -> Result<FullConfig, ConfigError> {
         let options = LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict, has_peers: false };
-        let mut loaded = config::load_with(&self.sources(), &options)?;
+        let mut loaded = config::load_full(&self.sources(), &options)?;
         if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) {
-            loaded = config::load_with(&self.sources(), &LoadOptions { has_peers: true, ..options })?;
+            loaded = config::load_full(&self.sources(), &LoadOptions { has_peers: true, ..options })?;
         }
+        check_for_keeper_data(&loaded.config)?;
         let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config);
         loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
         Ok(loaded)
@@ -68,12 +75,12 @@ impl Serve {
 
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on this machine as comments.
     #[doc(hidden)]
-    pub fn describe(config: &Config) -> String {
+    pub fn describe(FullConfig { config, extra, .. }: &FullConfig) -> String {
         let machine = Machine::detect();
         let placement = ThreadPlacement::plan(&machine, config);
         let lines =
             [format!("This machine: {machine}"), format!("Threads: {placement}")].into_iter().chain(aligned(&placement.table(&machine)));
-        lines.fold(config.to_toml() + "\n", |text, line| text + "# " + &line + "\n")
+        lines.fold(config.to_toml_with(Some(extra)) + "\n", |text, line| text + "# " + &line + "\n")
     }
 
     /// Returns the configuration sources: profile, file and flags.
@@ -106,6 +113,19 @@ impl Serve {
             command += " --from DIR1 DIR2 DIR3, with copies of the data directories of all servers";
         }
         command
+    }
+}
+
+/// Fails if the server would start empty beside Keeper's files. ClickHouse would take that for the loss of all its metadata.
+fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError> {
+    let is_new = || !data.dir.join(superblock::FILE_NAME).exists();
+    match [&data.dir, &data.log_dir].into_iter().find_map(|dir| config::find_keeper_data(dir)).filter(|_| is_new()) {
+        Some(file) => Err(ConfigError::Relation(format!(
+            "{} is ClickHouse Keeper's data, which Falconer cannot read. Nothing was changed. Start Keeper again, give Falconer \
+             other directories, and copy the tree with `falconer mirror --to-backup` and `falconer restore`",
+            file.display()
+        ))),
+        None => Ok(()),
     }
 }
 

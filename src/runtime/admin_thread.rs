@@ -10,7 +10,7 @@ use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
 use crate::admin::top::{LoadSample, Slow, StageLatencies, TopTracker};
 use crate::admin::{
     CertificateStatus, HostInfo, LastSnapshot, Latency, LimitCounters, MemoryParts, ReportedSettings, ResourceStats, ServerMode,
-    ServerStats, StatsListings, TrafficStats, fourletter, membership,
+    ServerStats, StatsListings, TrafficStats, fourletter, keeper, membership,
 };
 use crate::audit::AuditLog;
 use crate::config::{AdminConfig, Config};
@@ -22,6 +22,7 @@ use crate::peer_queries::{PeerQueryMessage, PeerResponse, QueryAction};
 use crate::progress::LoadProgress;
 use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;
+use falconer_core::keeper::KeeperProfile;
 use falconer_core::log::snapshot;
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
@@ -71,13 +72,14 @@ pub fn start(
         identity,
         instance_id: getrandom::u64().map_err(|error| std::io::Error::other(error.to_string()))?,
         admin: AdminListener { enabled, address: None, https: https || https_only, https_only },
+        keeper: server.extra.keeper.profile(config),
+        settings: ReportedSettings { text: config.to_toml_with(Some(&server.extra)), ..config.admin_settings() },
         server,
         disk,
         progress,
         // Read-only clients use `isro` to find a server that has a leader.
         allowed: if read_only_mode { whitelist.with(*b"isro") } else { whitelist },
         reads_without_leader: read_only_mode && config.ensemble.is_some(),
-        settings: config.admin_settings(),
         data_dir: config.data.dir.clone(),
         log_dir: config.data.log_dir.clone(),
         host: host(),
@@ -150,6 +152,7 @@ struct AdminHandler {
     /// True if read-only clients are served while there is no leader.
     reads_without_leader: bool,
     settings: ReportedSettings,
+    keeper: KeeperProfile,
     data_dir: PathBuf,
     log_dir: PathBuf,
     host: HostInfo,
@@ -168,7 +171,8 @@ impl AdminHandler {
         if self.enforces_authentication {
             stats.hide_namespaces();
         }
-        fourletter::answer(word, allowed, &stats)
+        let text = fourletter::answer_with(word, allowed, &stats, &self.keeper);
+        if self.server.extra.keeper.enabled { keeper::adapt(word, text, &stats) } else { text }
     }
 
     /// Executes the command and returns the stats for its response.

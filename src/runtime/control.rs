@@ -5,6 +5,7 @@
 
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
+use crate::config::ExtraConfig;
 use crate::links::{PeerConnector, PeerLink};
 use crate::mesh::SleepFlag;
 use crate::os::listener::ConnectionRegistry;
@@ -31,6 +32,7 @@ use falconer_core::timing::Log;
 use falconer_core::tree::{TreeDamage, TreeView};
 use falconer_core::watch::WatchTableCursor;
 use falconer_core::zookeeper::election::ReportedLeader;
+use falconer_wire::members::Members;
 use falconer_wire::record::AuthId;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -113,6 +115,8 @@ pub enum PipelineMessage {
     PeerQuery(PeerQueryMessage),
     /// End this session if it is a local one of this server, and report whether it was.
     EndLocalSession(i64, oneshot::Sender<bool>),
+    /// The server list of a reloaded configuration.
+    ServerList(Members),
     /// A background task has finished.
     Done(TaskResult),
     /// The scrub of the view at `zxid` has finished.
@@ -243,6 +247,7 @@ pub struct ServerShared {
     /// Number of cores that serve clients. They come first in `cores`.
     pub shards: usize,
     pub plan: ResourcePlan,
+    pub extra: ExtraConfig,
     pub admission: ConnectionRegistry,
     pub threads: ThreadMonitor,
     pub certificates: CertificateState,
@@ -277,6 +282,7 @@ impl ServerShared {
             pipeline: if dedicated { shards } else { 0 },
             shards,
             plan,
+            extra: ExtraConfig::default(),
             admission: ConnectionRegistry::new(shards),
             threads: ThreadMonitor::default(),
             certificates: CertificateState::default(),

@@ -149,6 +149,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
+    let keeper = server.extra.keeper.profile(&config);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| progress.set_done(bytes);
         let (hash_seed, snapshot_zxid) = (hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
@@ -165,6 +166,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let seed = u128::from_le_bytes(seed);
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
+        node.set_write_rules(keeper.rules);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
         let journal = Journal::new(&recovered, log_config(&config), seed);
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
@@ -187,6 +189,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let Ok(view) = first_view.recv() else { return Ok(None) };
     let audit = server.audit.as_ref().map(|audit| audit.user().to_owned());
     let mut replica = Shard::with_budgets(ShardConfig { audit, ..shard_config(&config, boot, core, &server) }, view, budgets);
+    replica.set_keeper_profile(keeper);
     replica.set_restore_enabled(config.admin.restore_enabled);
     replica.set_feed(server.feed.clone());
     if has_apply_stage {

@@ -81,14 +81,15 @@ impl HttpServer {
     }
 }
 
-/// Starts the HTTP thread, unless both listeners are disabled. The thread runs until the process exits. Until
+/// Starts the HTTP thread, unless all listeners are disabled. The thread runs until the process exits. Until
 /// [`HttpServer::open`], it serves only the liveness probe.
 pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, config: &Config) -> io::Result<HttpServer> {
     let Config { admin, metrics, .. } = config;
     let listener = |address, port, is_admin| HttpListener { address: SocketAddr::new(address, port), is_admin };
     let admin = admin.enabled.then(|| listener(admin.address, admin.port, true));
-    let metrics = (metrics.port > 0).then(|| listener(metrics.address, metrics.port, false));
-    if admin.is_none() && metrics.is_none() {
+    let ports = [metrics.port, server.extra.keeper.control_port].into_iter().filter(|port| *port > 0);
+    let metrics: Vec<_> = ports.map(|port| listener(metrics.address, port, false)).collect();
+    if admin.is_none() && metrics.is_empty() {
         return Ok(HttpServer(None));
     }
     let state = Arc::new(HttpState {

@@ -68,4 +68,7 @@ pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
-pub use {lifecycle::restart_with, preload::PreparedData, start::prepare_process, start::serve_and_notify, start::serve_prepared};
+pub use {
+    lifecycle::restart_with, preload::PreparedData, start::prepare_process, start::serve_and_notify, start::serve_full,
+    start::serve_prepared,
+};

@@ -297,6 +297,12 @@ impl PeerConnector {
         self.apply_roster(has_link)
     }
 
+    /// Sets the peers of an edited configuration file. The next update of the roster dials them.
+    pub(crate) fn set_server_list(&self, list: &falconer_wire::members::Members) {
+        let peers = list.servers().iter().filter(|server| server.id != self.shared.server);
+        self.shared.roster().set_configured(peers.map(PeerAddress::from).collect());
+    }
+
     /// Passes the replication state to the roster. Returns true if the certificates of open links must be verified again.
     pub(crate) fn update_roster(&self, view: &ReplicationView<'_>, has_link: impl Fn(u16) -> bool) -> bool {
         let (changed, verification_due) = {

@@ -9,7 +9,7 @@
 //!                    └─ 1/4 clients: 1/8 connections, 1/8 sessions, 1/8 partial requests, 2/8 queued bytes, 3/8 watches
 //! ```
 
-use crate::config::{Config, LimitsConfig};
+use crate::config::{Config, ExtraConfig, LimitsConfig};
 use crate::os::{memory, sys};
 use crate::placement::ThreadPlacement;
 use crate::probe::RING_LOCKED_BYTES;
@@ -193,7 +193,7 @@ impl ResourcePlan {
             queued_bytes: within((2 * eighth).max(frames_bytes), |limits| limits.queued_bytes_max),
             watch_bytes: within(3 * eighth, |limits| limits.watch_bytes_max),
             feed_bytes,
-            is_feed_enabled: config.feed.is_enabled(),
+            is_feed_enabled: true,
             change_files: change_file_limits(config, system.disk_bytes),
             write_queues: SequencerQueueLimits {
                 proposed_bytes_max: proposed_bytes as usize,
@@ -204,6 +204,17 @@ impl ResourcePlan {
             has_executors,
             disk_reserve_bytes: (system.disk_bytes / DISK_RESERVE_DIVISOR).min(SEGMENT_BYTES as u64),
         })
+    }
+
+    /// Applies the settings outside `Config`.
+    pub(crate) fn with_extra(self, extra: &ExtraConfig) -> Result<ResourcePlan, ResourceError> {
+        let own_descriptors = self.own_descriptors + self.http_connections as u64 * u64::from(extra.keeper.control_port > 0);
+        let (have, need) = (self.system.descriptors, own_descriptors + CONNECTIONS_MIN);
+        if have < need {
+            return Err(ResourceError::Descriptors { have, need });
+        }
+        let connections = self.connections.min(have - own_descriptors);
+        Ok(ResourcePlan { own_descriptors, connections, is_feed_enabled: extra.is_feed_enabled, ..self })
     }
 
     /// Returns the limit on partial requests, queued requests and responses, and watches together.
@@ -232,7 +243,7 @@ impl ResourcePlan {
 /// By default the change files take at most a sixteenth of the disk. A retention time is deliberate, and lifts that limit.
 fn change_file_limits(config: &Config, disk_bytes: u64) -> ChangeFileLimits {
     let (bytes_kept, keep_ms) = (ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16), config.feed.retention_s * 1000);
-    ChangeFileLimits { bytes_max: if keep_ms > 0 { config.feed.retention_limit_mb() << 20 } else { bytes_kept }, bytes_kept, keep_ms }
+    ChangeFileLimits { bytes_max: if keep_ms > 0 { config.feed.retention_mb << 20 } else { bytes_kept }, bytes_kept, keep_ms }
 }
 
 /// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap and the allocator both keep the addresses

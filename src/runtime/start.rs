@@ -11,7 +11,7 @@ use crate::audit::AuditLog;
 use crate::background::{self, BackgroundThreads};
 use crate::certificates::{self, Certificates};
 use crate::commit_ring::commit_ring;
-use crate::config::{self, Config};
+use crate::config::{self, Config, ExtraConfig};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::core_thread::{CoreThread, CoreThreadArgs, spawn};
 use crate::feed_archive;
@@ -44,6 +44,7 @@ use falconer_core::pipeline;
 use falconer_core::shard::SharedBudgets;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SHARDS_MAX, SUBMIT_RING_BYTES};
+use falconer_wire::members::Members;
 use falconer_wire::zxid::Zxid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -80,7 +81,7 @@ pub fn serve_and_notify(
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
     prepare_process();
-    run(config, is_new, None, reload, on_serving)
+    serve_full(config, ExtraConfig::default(), is_new, None, reload, on_serving)
 }
 
 /// Like [`serve`], but without reading the data directory. Call [`prepare_process`] first. `on_serving` runs once clients are served.
@@ -91,7 +92,7 @@ pub fn serve_prepared(
     reload: &dyn Fn() -> Option<Config>,
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
-    run(config, false, Some(data), reload, on_serving)
+    serve_full(config, ExtraConfig::default(), false, Some(data), reload, on_serving)
 }
 
 /// Makes the settings that are cheap only before the process has threads and a large heap.
@@ -102,8 +103,11 @@ pub fn prepare_process() {
     sys::survive_file_size_limit();
 }
 
-fn run(
+/// Like [`serve_prepared`], with all settings. Without `prepared` it reads the data directory.
+#[doc(hidden)]
+pub fn serve_full(
     mut config: Config,
+    extra: ExtraConfig,
     is_new: bool,
     prepared: Option<PreparedData>,
     reload: &dyn Fn() -> Option<Config>,
@@ -125,9 +129,10 @@ fn run(
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
     let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
-    let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?;
+    let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?.with_extra(&extra)?;
     let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit_log(&config)?, plan)?;
     server.feed = Arc::new(FeedHub::new(settings::feed_config(&config, &server.plan)));
+    server.extra = extra;
     let server = Arc::new(server);
     // Recovery can take minutes, during which liveness probes must be answered.
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
@@ -220,6 +225,8 @@ struct RunningServer {
     standalone: bool,
     /// Configuration and credentials of the peer links, until those are started.
     links: Option<(Arc<Config>, Arc<SharedPeerCredentials>)>,
+    /// A reloaded server list that waits for the peer links to start.
+    edited_list: Option<Members>,
     /// True once the failure to resolve this server's own address has been logged.
     resolve_failure_logged: bool,
     advertised: Arc<SharedClusterState>,
@@ -275,6 +282,10 @@ impl RunningServer {
         http.open(&config, queries.clone());
         let kerberos = kerberos::start(&server, &config.sasl)?;
         handle_signals(sender.clone(), watcher)?;
+        if let Some(files) = server.extra.keeper.files.clone() {
+            let milestones = sender.clone();
+            files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
+        }
         let (mut cores, budgets) = (Vec::new(), Arc::new(SharedBudgets::default()));
         for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
             let (queries, kerberos, long_reads) = (queries.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
@@ -320,6 +331,7 @@ impl RunningServer {
             unwritten: Some((disk, recovered)),
             standalone: alone,
             links,
+            edited_list: None,
             resolve_failure_logged: false,
             advertised: introduction,
             listeners,
@@ -350,17 +362,34 @@ impl RunningServer {
                 Ok(LifecycleEvent::Serving) => self.on_serving().map(|()| on_serving())?,
                 Ok(LifecycleEvent::Failed(error)) => return Err(error),
                 Ok(LifecycleEvent::Stopping) => return Ok(()),
-                Ok(LifecycleEvent::Reload) => {
-                    if let Some(config) = reload() {
-                        tracing::info!(count = config.limits.rates.len(), "reloaded the client rate limits; other settings need a restart");
-                        self.server.set_rates(RateLimiter::new(config.limits.rates.clone()));
-                    }
-                }
+                Ok(LifecycleEvent::Reload) => reload().into_iter().for_each(|config| self.on_reloaded(config)),
                 Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
                 Err(mpsc::RecvTimeoutError::Timeout) if loading == 0 => self.join()?,
                 Err(mpsc::RecvTimeoutError::Timeout) => logging::announce(format_args!("loading data: {}", self.progress)),
                 Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
             }
+        }
+    }
+
+    /// Applies the rate limits of a reloaded configuration and, as Keeper does, the server list of one in its format.
+    fn on_reloaded(&mut self, config: Config) {
+        let count = config.limits.rates.len();
+        self.server.set_rates(RateLimiter::new(config.limits.rates));
+        let follows_files = self.server.extra.keeper.files.is_some() && !config.features.reconfig;
+        match config.ensemble.filter(|_| follows_files).map(|ensemble| ensemble.members()) {
+            None => tracing::info!(count, "reloaded the client rate limits; other settings need a restart"),
+            Some(_) if self.standalone => tracing::warn!("this server started standalone; restart it to apply the server list"),
+            Some(list) => {
+                tracing::info!(list = list.in_one_line(), "reloaded the server list and the client rate limits");
+                self.edited_list = Some(list);
+                self.post_edited_list();
+            }
+        }
+    }
+
+    fn post_edited_list(&mut self) {
+        if let Some(list) = self.edited_list.take_if(|_| self.links.is_none()) {
+            self.server.post_pipeline(PipelineMessage::ServerList(list));
         }
     }
 
@@ -398,6 +427,7 @@ impl RunningServer {
         let links = PeerConnector::start(config, self.advertised.clone(), move |link| server.post_pipeline(PipelineMessage::Link(link)))?;
         self.server.post_pipeline(PipelineMessage::Begin);
         self.server.post_pipeline(PipelineMessage::Links(links));
+        self.post_edited_list();
         self.accept_clients()
     }
 

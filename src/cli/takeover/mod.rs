@@ -23,7 +23,7 @@ use crate::Exit;
 use crate::output::print;
 use clap::{Args, Subcommand};
 use falconer_core::zookeeper::{ServingEnsemble, TakeoverMarker};
-use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, LoadedConfig};
+use falconer_runtime::config::{self, ConfigSources, EnsembleConfig, FullConfig};
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_wire::members::Member;
 use new::{NewEnsembleArgs, is_served, status_command};
@@ -104,8 +104,8 @@ pub fn run(takeover: &Takeover) -> Exit {
 }
 
 /// Loads a new server's configuration and its ensemble section.
-fn load(sources: &ConfigSources) -> Result<(LoadedConfig, EnsembleConfig), TakeoverFailure> {
-    let loaded = config::load(sources).map_err(|error| (Exit::Usage, error.to_string()))?;
+fn load(sources: &ConfigSources) -> Result<(FullConfig, EnsembleConfig), TakeoverFailure> {
+    let loaded = config::load_full(sources, &Default::default()).map_err(|error| (Exit::Usage, error.to_string()))?;
     let ensemble = loaded.config.ensemble.clone().ok_or_else(|| {
         let what = "no servers are listed (server.N); for a single server, list it and set standaloneEnabled=false";
         (Exit::Usage, format!("{}: {what}", sources.file.clone().unwrap_or_default().display()))

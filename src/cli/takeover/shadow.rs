@@ -12,8 +12,8 @@ use super::store::ShadowStore;
 use super::{TakeoverFailure, failed, load};
 use crate::Exit;
 use clap::Args;
-use falconer_runtime::config::{self, Config, ConfigSources, SettingFlag};
-use falconer_runtime::{logging, prepare_process, restart_with, serve, serve_prepared};
+use falconer_runtime::config::{self, Config, ConfigSources, ExtraConfig, SettingFlag};
+use falconer_runtime::{logging, prepare_process, restart_with, serve_full};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl ShadowArgs {
         link.stop();
         // Closes both ports and the proxied connections.
         runtime.shutdown_background();
-        self.serve(config, store, &handler)
+        self.serve(config, loaded.extra, store, &handler)
     }
 
     /// Returns the sources that `falconer serve CONFIG` would use.
@@ -86,7 +86,7 @@ impl ShadowArgs {
         ConfigSources { profile: None, file: Some(self.config.clone()), flags: runtime.into_iter().collect() }
     }
 
-    fn serve(&self, config: Config, store: ShadowStore, handler: &ControlHandler) -> Result<Exit, TakeoverFailure> {
+    fn serve(&self, config: Config, extra: ExtraConfig, store: ShadowStore, handler: &ControlHandler) -> Result<Exit, TakeoverFailure> {
         tracing::info!("the old ensemble has stopped; starting the server");
         restart_with(vec!["serve".into(), self.config.clone().into()]);
         let running = config.clone();
@@ -103,7 +103,7 @@ impl ShadowArgs {
         let served = match store.into_prepared().map_err(failed)? {
             Some((data, follower)) => {
                 let follower = Cell::new(follower);
-                serve_prepared(config, data, &reload, &|| {
+                serve_full(config, extra, false, Some(data), &reload, &|| {
                     handler.on_serving();
                     let follower = follower.take();
                     thread::spawn(move || (thread::sleep(FREE_DELAY), drop(follower)));
@@ -111,7 +111,7 @@ impl ShadowArgs {
             }
             None => {
                 handler.on_slow_start();
-                serve(config, false, reload)
+                serve_full(config, extra, false, None, &reload, &|| ())
             }
         };
         if let Err(error) = served {

@@ -7,13 +7,14 @@ use super::metrics::{self, java_double};
 use super::rights::Right;
 use super::sessions::MemberSessions;
 use super::status::ServerStatus;
-use super::{ConnectionStats, ServerStats, SessionStats, VERSION, dump};
+use super::{ConnectionStats, ServerStats, SessionStats, VERSION, dump, keeper};
+use falconer_core::keeper::{API_VERSION, KeeperProfile};
 use serde::Serialize;
 use std::fmt::{self, Write};
 
 /// Every command with the right that it needs. The position is the command's bit in a [`Whitelist`]; the status commands have
 /// none and come last.
-pub(crate) const COMMANDS: [(&[u8; 4], Right); 24] = [
+pub(crate) const COMMANDS: [(&[u8; 4], Right); 27] = [
     (b"conf", Right::Status),
     (b"cons", Right::Status),
     (b"crst", Right::Reset),
@@ -36,6 +37,9 @@ pub(crate) const COMMANDS: [(&[u8; 4], Right); 24] = [
     (b"wnod", Right::Paths),
     (b"wses", Right::Paths),
     (b"wtop", Right::Paths),
+    (b"apiv", Right::Status),
+    (b"ftfl", Right::Status),
+    (b"lgif", Right::Status),
     (&STATUS, Right::Status),
     (&PEER_STATUS, Right::Status),
 ];
@@ -98,7 +102,7 @@ fn text(word: &[u8; 4]) -> &str {
 pub enum Whitelist {
     /// All commands.
     All,
-    /// Bit n enables the n-th command in alphabetical order.
+    /// Bit n enables the n-th command in alphabetical order, with Keeper's commands after the others.
     Some(u32),
 }
 
@@ -163,12 +167,19 @@ impl fmt::Display for Whitelist {
 /// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already applied the side effects of `crst`, `srst`
 /// and `stmk`.
 pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String {
+    answer_with(word, allowed, stats, &KeeperProfile::default())
+}
+
+/// Like [`answer`], with the features that `ftfl` reports.
+pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats, profile: &KeeperProfile) -> String {
     if !allowed.allows(word) {
         return format!("{} is not executed because it is not in the whitelist.\n", text(&word));
     }
     let mut out = Lines::default();
     match &word {
         b"ruok" => return "imok".into(),
+        b"apiv" => return API_VERSION.into(),
+        b"ftfl" => out = keeper::feature_flags(profile),
         b"envi" => out = environment(stats),
         b"whis" => out.line(json(&stats.points)),
         b"wses" => out.line(json(&MemberSessions::of(stats))),
@@ -185,6 +196,7 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
         b"cons" => connections(&mut out, stats, true),
         b"conf" => return settings(stats),
         b"mntr" => metrics(&mut out, stats),
+        b"lgif" => out = keeper::log_positions(stats),
         b"dirs" => {
             line(&mut out, "datadir_size: ", stats.data_dir_bytes);
             line(&mut out, "logdir_size: ", stats.log_dir_bytes);

@@ -13,6 +13,7 @@ pub mod findings;
 pub mod fourletter;
 pub mod history;
 pub mod integrity;
+pub(crate) mod keeper;
 pub mod membership;
 mod metric_help;
 pub mod metrics;

@@ -1,16 +1,17 @@
 //! A configuration that is being loaded: its values, the source of each, and the warnings so far.
 
-use super::Config;
 use super::ensemble::{ListedMember, MembershipPath};
 use super::error::{ConfigError, ConfigLocation};
 use super::protections::Protection;
 use super::setting::{RawSettingValue, Setting};
 use super::settings::SETTINGS;
+use super::{Config, ExtraConfig};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A configuration that is being loaded.
 pub(super) struct ConfigBuilder {
     pub(super) config: Config,
+    pub(super) extra: ExtraConfig,
     pub(super) set_at: BTreeMap<&'static str, ConfigLocation>,
     /// Keys set by the file or by flags, as opposed to the profile.
     pub(super) explicit_keys: BTreeSet<&'static str>,
@@ -31,6 +32,7 @@ impl ConfigBuilder {
     pub(super) fn new(config: Config) -> ConfigBuilder {
         ConfigBuilder {
             config,
+            extra: ExtraConfig::default(),
             set_at: BTreeMap::new(),
             explicit_keys: BTreeSet::new(),
             listed: Vec::new(),
@@ -52,13 +54,13 @@ impl ConfigBuilder {
         shown: &str,
         place: ConfigLocation,
     ) -> Result<(), ConfigError> {
-        let before = setting.to_toml_value(&self.config);
-        if !setting.set(&mut self.config, given) {
+        let before = setting.to_toml_value(&self.config, &self.extra);
+        if !setting.set(&mut self.config, &mut self.extra, given) {
             let value = if setting.is_secret() { "(not shown)" } else { shown };
             return Err(ConfigError::BadValue { place, key: key.into(), value: value.into(), allowed: setting.allowed() });
         }
         if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) = (self.set_at.get(setting.key), &place)
-            && before != setting.to_toml_value(&self.config)
+            && before != setting.to_toml_value(&self.config, &self.extra)
         {
             self.warn(format!("{variable}: {}: no effect, overridden by {place}", setting.key));
         }

@@ -1,4 +1,4 @@
-//! The default settings: Falconer's own, and those of a zoo.cfg.
+//! The default settings: Falconer's own, and those of a zoo.cfg and of a Keeper configuration.
 
 use super::builder::ConfigBuilder;
 use super::sections::*;
@@ -109,6 +109,17 @@ impl Config {
         config.features.extended_types = false;
         config.metrics.address = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         config.container.never_used_ms = 0;
+        config
+    }
+
+    /// Returns the defaults for a configuration of ClickHouse Keeper, which limits neither requests nor connections per address.
+    pub(super) fn keeper() -> Config {
+        let mut config = Config::falconer();
+        config.client.frame_bytes_max = limits::FRAME_BYTES_CEILING;
+        config.client.connections_per_address_max = 0;
+        (config.session.timeout_ms_min, config.session.timeout_ms_max) = (10_000, 100_000);
+        let commands = "apiv,conf,cons,crst,dirs,envi,ftfl,isro,lgif,mntr,ruok,srst,srvr,stat,wchs";
+        config.admin.four_letter_words = Whitelist::parse(commands).expect("known commands");
         config
     }
 }

@@ -3,10 +3,11 @@
 use super::builder::ConfigBuilder;
 use super::ensemble::MembershipPath;
 use super::error::{ConfigError, ConfigLocation};
+use super::keeper::{self, KeeperFiles};
 use super::secret::Password;
 use super::text_file::{is_toml, read};
 use super::zoo::{self, Property};
-use super::{Config, system_properties, toml_file};
+use super::{Config, ExtraConfig, FullConfig, system_properties, toml_file};
 use std::path::{Path, PathBuf};
 
 /// Built-in profiles.
@@ -23,7 +24,7 @@ const PROFILES: [(&str, &str); 5] = [
 pub struct ConfigSources {
     /// The name of a built-in profile, or a TOML file.
     pub profile: Option<String>,
-    /// A TOML file or a zoo.cfg. [`is_toml`] tells them apart.
+    /// A TOML file or a zoo.cfg, which [`is_toml`] tells apart, or ClickHouse Keeper's XML or YAML.
     pub file: Option<PathBuf>,
     pub flags: Vec<SettingFlag>,
 }
@@ -64,12 +65,32 @@ pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
 
 /// Like [`load`], with `options`.
 pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<LoadedConfig, ConfigError> {
+    load_full(sources, options).map(LoadedConfig::from)
+}
+
+impl From<FullConfig> for LoadedConfig {
+    /// Warns of each setting that is lost.
+    fn from(FullConfig { config, extra, mut warnings }: FullConfig) -> LoadedConfig {
+        let lost = config.changed_settings_with(Some(&extra), &config, Some(&ExtraConfig::default()));
+        warnings.extend(lost.into_iter().map(|key| format!("{key} takes effect only in a server that the falconer command runs")));
+        LoadedConfig { config, warnings }
+    }
+}
+
+/// Like [`load_with`], and also returns the settings that [`Config`] has no field for.
+pub fn load_full(sources: &ConfigSources, options: &LoadOptions) -> Result<FullConfig, ConfigError> {
     let file = match &sources.file {
         Some(path) => Some((path.as_path(), read(path)?)),
         None => None,
     };
-    let zoo_cfg = file.as_ref().filter(|(path, text)| !is_toml(path, text));
-    let mut builder = ConfigBuilder::new(if zoo_cfg.is_some() { Config::zookeeper() } else { Config::falconer() });
+    let is_keeper = file.as_ref().is_some_and(|(path, text)| KeeperFiles::recognizes(path, text));
+    let zoo_cfg = file.as_ref().filter(|(path, text)| !is_keeper && !is_toml(path, text));
+    let mut builder = ConfigBuilder::new(match zoo_cfg {
+        Some(_) => Config::zookeeper(),
+        None if is_keeper => Config::keeper(),
+        None => Config::falconer(),
+    });
+    builder.extra.keeper.enabled = is_keeper;
     (builder.strict, builder.has_peers) = (options.strict, options.has_peers);
     if let Some(profile) = &sources.profile {
         apply_profile(profile, &mut builder)?;
@@ -88,6 +109,7 @@ pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<Loade
     }
     match &file {
         Some(_) if zoo_cfg.is_some() => zoo::apply_tls_port_defaults(&mut builder),
+        Some((path, _)) if is_keeper => keeper::apply(path, &mut builder)?,
         Some((path, text)) => toml_file::apply(text, path, &mut builder)?,
         None => {}
     }
@@ -98,6 +120,9 @@ pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<Loade
     }
     if let Some((path, _)) = zoo_cfg.filter(|_| !builder.is_set("data.dir")) {
         return Err(ConfigError::Relation(format!("{}: dataDir is missing", path.display())));
+    }
+    if is_keeper {
+        keeper::finish(&mut builder);
     }
     builder.finish(&properties.iter().chain(&command_line).filter_map(Property::as_system_property).collect())
 }

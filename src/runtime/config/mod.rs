@@ -1,13 +1,15 @@
 //! Server configuration. Defaults, a profile, a configuration file, Java system properties and flags give one validated [`Config`].
 //!
-//! The file is TOML or an unmodified ZooKeeper `zoo.cfg`. Both are read through the table in `settings`. An error is a single line that
-//! names the file, line, key and allowed values. TOML is strict. In a zoo.cfg, what ZooKeeper tolerates is a warning, except where
-//! ignoring it would be unsafe: an ensemble member would start alone, or a requested protection would be missing.
+//! The file is TOML, an unmodified ZooKeeper `zoo.cfg`, or ClickHouse Keeper's XML or YAML. All are read through the table in `settings`.
+//! An error is a single line that names the file, line, key and allowed values. TOML is strict. In the others, what their own servers
+//! tolerate is a warning, except where ignoring it would be unsafe: a member would start alone, or a requested protection would be missing.
 
 mod accounts;
 mod builder;
 mod defaults;
 mod ensemble;
+mod extra;
+mod keeper;
 mod known;
 mod links;
 mod load;
@@ -45,6 +47,8 @@ pub use setting::Setting;
 pub use settings::{SETTINGS, settings_table};
 pub use text_file::{is_toml, mistake, read};
 pub use tls::{TlsError, TlsFiles, TlsSettings};
+#[doc(hidden)]
+pub use {extra::ExtraConfig, extra::FullConfig, keeper::find_keeper_data, load::load_full};
 
 use crate::admin;
 use falconer_auth::tls::{ClientAuth, TlsPolicy};
@@ -143,17 +147,23 @@ impl Config {
     /// Returns the settings as loadable TOML. Secrets are omitted, with a comment saying whether they are set, because this text ends up
     /// in logs and bug reports.
     pub fn to_toml(&self) -> String {
+        self.to_toml_with(None)
+    }
+
+    /// Like [`Config::to_toml`], including the settings in `extra`.
+    #[doc(hidden)]
+    pub fn to_toml_with(&self, extra: Option<&ExtraConfig>) -> String {
         let mut text = String::new();
         let mut section = "";
-        for setting in SETTINGS {
+        for (setting, state) in SETTINGS.iter().filter_map(|setting| Some((setting, setting.state(self, extra)?))) {
             let (of, key) = setting.key.split_once('.').expect("every key has a section");
             if of != section {
                 text += &format!("{}[{of}]\n", if section.is_empty() { "" } else { "\n" });
                 section = of;
             }
-            match setting.to_toml_value(self) {
+            match state.toml {
                 Some(value) => text += &format!("{key} = {value}\n"),
-                None => text += &format!("# {key} is {}\n", if setting.is_set(self) { "set" } else { "not set" }),
+                None => text += &format!("# {key} is {}\n", if state.is_set { "set" } else { "not set" }),
             }
         }
         for rate in &self.limits.rates {
@@ -167,7 +177,21 @@ impl Config {
 
     /// Returns the keys of the settings that differ in `other`. A secret differs only if just one of the two has it.
     pub fn changed_settings(&self, other: &Config) -> Vec<&'static str> {
-        let state = |setting: &Setting, config| (setting.is_set(config), setting.to_toml_value(config));
-        SETTINGS.iter().filter(|setting| state(setting, self) != state(setting, other)).map(|setting| setting.key).collect()
+        self.changed_settings_with(None, other, None)
+    }
+
+    /// Like [`Config::changed_settings`], including the extra settings of both.
+    #[doc(hidden)]
+    pub fn changed_settings_with(
+        &self,
+        extra: Option<&ExtraConfig>,
+        other: &Config,
+        other_extra: Option<&ExtraConfig>,
+    ) -> Vec<&'static str> {
+        SETTINGS
+            .iter()
+            .filter(|setting| setting.state(self, extra) != setting.state(other, other_extra))
+            .map(|setting| setting.key)
+            .collect()
     }
 }

@@ -337,28 +337,7 @@ pub struct FeedSettings {
     pub always_buffer: bool,
     /// 0: only as much as the default size of the change files allows.
     pub retention_s: u64,
-    /// The top bit is set if the feed is disabled, because a further field would break code that constructs this type.
     pub retention_mb: u64,
-}
-
-impl FeedSettings {
-    const DISABLED: u64 = 1 << 63;
-
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.retention_mb & FeedSettings::DISABLED == 0
-    }
-
-    pub(super) fn set_enabled(&mut self, is_enabled: bool) {
-        self.retention_mb = self.retention_limit_mb() | if is_enabled { 0 } else { FeedSettings::DISABLED };
-    }
-
-    pub(crate) fn retention_limit_mb(&self) -> u64 {
-        self.retention_mb & !FeedSettings::DISABLED
-    }
-
-    pub(super) fn set_retention_limit_mb(&mut self, mb: u64) {
-        self.retention_mb = self.retention_mb & FeedSettings::DISABLED | mb;
-    }
 }
 
 /// A separate HTTP server for metrics and probes, which the [`AdminConfig`] server also provides.

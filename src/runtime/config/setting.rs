@@ -1,6 +1,6 @@
 //! The definition of one setting: its names, and how its value is parsed, validated, stored and printed.
 
-use super::Config;
+use super::{Config, ExtraConfig};
 
 /// One entry of the settings table.
 pub struct Setting {
@@ -10,37 +10,46 @@ pub struct Setting {
     pub zoo: &'static str,
     /// Description for the settings reference.
     pub about: &'static str,
-    pub(super) access: SettingAccessor,
+    pub(super) field: SettingField,
+}
+
+/// The place where a setting is stored.
+pub(super) enum SettingField {
+    Config(SettingAccessor<Config>),
+    Extra(SettingAccessor<ExtraConfig>),
+}
+
+/// What may be shown of a setting's value.
+#[derive(PartialEq)]
+pub(super) struct SettingState {
+    pub is_set: bool,
+    /// `None` for a secret or an unset value.
+    pub toml: Option<String>,
 }
 
 /// The type of a setting, with its accessors.
-pub(super) enum SettingAccessor {
+pub(super) enum SettingAccessor<T> {
     Number {
         min: u64,
         max: u64,
-        set: fn(&mut Config, u64),
-        get: fn(&Config) -> u64,
+        set: fn(&mut T, u64),
+        get: fn(&T) -> u64,
     },
     Switch {
-        slot: fn(&mut Config) -> &mut bool,
-        get: fn(&Config) -> bool,
-    },
-    /// Like `Switch`, for a value without a field of its own.
-    Flag {
-        set: fn(&mut Config, bool),
-        get: fn(&Config) -> bool,
+        slot: fn(&mut T) -> &mut bool,
+        get: fn(&T) -> bool,
     },
     /// `set` returns whether the text is valid.
     Text {
         allowed: &'static str,
-        set: fn(&mut Config, &str) -> bool,
-        get: fn(&Config) -> Option<String>,
+        set: fn(&mut T, &str) -> bool,
+        get: fn(&T) -> Option<String>,
     },
     /// Like `Text`, but without a way to read the value, so that no output can contain it.
     Secret {
         allowed: &'static str,
-        set: fn(&mut Config, &str) -> bool,
-        is_set: fn(&Config) -> bool,
+        set: fn(&mut T, &str) -> bool,
+        is_set: fn(&T) -> bool,
     },
 }
 
@@ -63,8 +72,43 @@ impl Setting {
     }
 
     /// Stores the value if it is valid, and returns whether it is.
-    pub(super) fn set(&self, config: &mut Config, given: &RawSettingValue<'_>) -> bool {
-        match (&self.access, given) {
+    pub(super) fn set(&self, config: &mut Config, extra: &mut ExtraConfig, given: &RawSettingValue<'_>) -> bool {
+        match &self.field {
+            SettingField::Config(access) => access.set(config, given),
+            SettingField::Extra(access) => access.set(extra, given),
+        }
+    }
+
+    /// Describes the valid values.
+    pub fn allowed(&self) -> String {
+        match &self.field {
+            SettingField::Config(access) => access.allowed(),
+            SettingField::Extra(access) => access.allowed(),
+        }
+    }
+
+    /// Whether the value must be kept out of error messages.
+    pub(super) fn is_secret(&self) -> bool {
+        matches!(self.field, SettingField::Config(SettingAccessor::Secret { .. }) | SettingField::Extra(SettingAccessor::Secret { .. }))
+    }
+
+    /// Returns `None` if the setting is stored in `extra` and that is absent.
+    pub(super) fn state(&self, config: &Config, extra: Option<&ExtraConfig>) -> Option<SettingState> {
+        match &self.field {
+            SettingField::Config(access) => Some(access.state(config)),
+            SettingField::Extra(access) => Some(access.state(extra?)),
+        }
+    }
+
+    /// Returns the value as TOML, or `None` for a secret or an unset value.
+    pub(super) fn to_toml_value(&self, config: &Config, extra: &ExtraConfig) -> Option<String> {
+        self.state(config, Some(extra))?.toml
+    }
+}
+
+impl<T> SettingAccessor<T> {
+    fn set(&self, config: &mut T, given: &RawSettingValue<'_>) -> bool {
+        match (self, given) {
             (SettingAccessor::Number { min, max, set, .. }, RawSettingValue::Plain(text) | RawSettingValue::Integer(text)) => {
                 match number(text) {
                     // ZooKeeper uses -1 for the default. Accept it wherever 0 is valid.
@@ -87,11 +131,6 @@ impl Setting {
                 *slot(config) = on;
                 true
             }),
-            (SettingAccessor::Flag { set, .. }, RawSettingValue::Boolean(on)) => {
-                set(config, *on);
-                true
-            }
-            (SettingAccessor::Flag { set, .. }, RawSettingValue::Plain(text)) => switch(text).map(|on| set(config, on)).is_some(),
             (
                 SettingAccessor::Text { set, .. } | SettingAccessor::Secret { set, .. },
                 RawSettingValue::Plain(text) | RawSettingValue::String(text),
@@ -100,36 +139,22 @@ impl Setting {
         }
     }
 
-    /// Describes the valid values.
-    pub fn allowed(&self) -> String {
-        match self.access {
+    fn allowed(&self) -> String {
+        match *self {
             SettingAccessor::Number { min, max, .. } => format!("{min} to {max}"),
-            SettingAccessor::Switch { .. } | SettingAccessor::Flag { .. } => "true or false".into(),
+            SettingAccessor::Switch { .. } => "true or false".into(),
             SettingAccessor::Text { allowed, .. } | SettingAccessor::Secret { allowed, .. } => allowed.into(),
         }
     }
 
-    /// Whether the setting has a value. Unlike [`Setting::to_toml_value`], this also works for secrets.
-    pub(super) fn is_set(&self, config: &Config) -> bool {
-        match self.access {
-            SettingAccessor::Secret { is_set, .. } => is_set(config),
-            _ => self.to_toml_value(config).is_some(),
-        }
-    }
-
-    /// Whether the value must be kept out of error messages.
-    pub(super) fn is_secret(&self) -> bool {
-        matches!(self.access, SettingAccessor::Secret { .. })
-    }
-
-    /// Returns the value as TOML, or `None` for a secret or an unset value.
-    pub(super) fn to_toml_value(&self, config: &Config) -> Option<String> {
-        match self.access {
+    fn state(&self, config: &T) -> SettingState {
+        let toml = match self {
             SettingAccessor::Number { get, .. } => Some(get(config).to_string()),
-            SettingAccessor::Switch { get, .. } | SettingAccessor::Flag { get, .. } => Some(get(config).to_string()),
+            SettingAccessor::Switch { get, .. } => Some(get(config).to_string()),
             SettingAccessor::Text { get, .. } => get(config).map(|text| toml::Value::String(text).to_string()),
-            SettingAccessor::Secret { .. } => None,
-        }
+            SettingAccessor::Secret { is_set, .. } => return SettingState { is_set: is_set(config), toml: None },
+        };
+        SettingState { is_set: toml.is_some(), toml }
     }
 }
 
@@ -159,7 +184,7 @@ pub(super) const fn number_setting(
     set: fn(&mut Config, u64),
     get: fn(&Config) -> u64,
 ) -> Setting {
-    Setting { key, zoo, about, access: SettingAccessor::Number { min, max, set, get } }
+    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Number { min, max, set, get }) }
 }
 
 pub(super) const fn switch_setting(
@@ -169,11 +194,11 @@ pub(super) const fn switch_setting(
     slot: fn(&mut Config) -> &mut bool,
     get: fn(&Config) -> bool,
 ) -> Setting {
-    Setting { key, zoo, about, access: SettingAccessor::Switch { slot, get } }
+    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Switch { slot, get }) }
 }
 
-pub(super) const fn flag_setting(key: &'static str, about: &'static str, set: fn(&mut Config, bool), get: fn(&Config) -> bool) -> Setting {
-    Setting { key, zoo: "", about, access: SettingAccessor::Flag { set, get } }
+pub(super) const fn extra_setting(key: &'static str, about: &'static str, access: SettingAccessor<ExtraConfig>) -> Setting {
+    Setting { key, zoo: "", about, field: SettingField::Extra(access) }
 }
 
 pub(super) const fn text_setting(
@@ -184,5 +209,5 @@ pub(super) const fn text_setting(
     set: fn(&mut Config, &str) -> bool,
     get: fn(&Config) -> Option<String>,
 ) -> Setting {
-    Setting { key, zoo, about, access: SettingAccessor::Text { allowed, set, get } }
+    Setting { key, zoo, about, field: SettingField::Config(SettingAccessor::Text { allowed, set, get }) }
 }

@@ -1,9 +1,9 @@
-//! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`]. Both file formats, flags, `--check`
+//! The settings table: each setting's TOML key, zoo.cfg key, valid values and field in [`Config`]. All file formats, flags, `--check`
 //! and the table in docs/reference/settings.md use this one list. Constraints between settings are checked in `validate`.
 
-use super::setting::{Setting, SettingAccessor, flag_setting, number_setting, switch_setting, text_setting};
+use super::setting::{Setting, SettingAccessor, SettingField, extra_setting, number_setting, switch_setting, text_setting};
 use super::values::{parse_list, parse_path, parse_pinning, parse_placement, resolve, show_pinning, strip_file_scheme};
-use super::{Config, IoRuntime, LogFormat, Password};
+use super::{Config, ExtraConfig, IoRuntime, LogFormat, Password};
 use crate::admin::fourletter::Whitelist;
 use falconer_auth::digest::DigestAlgorithm;
 use falconer_auth::tls::ClientAuth;
@@ -62,12 +62,30 @@ macro_rules! password {
             key: $key,
             zoo: $zoo,
             about: $about,
-            access: SettingAccessor::Secret {
+            field: SettingField::Config(SettingAccessor::Secret {
                 allowed: "a password",
                 set: |c, text| (c.$($field).+ = Password(text.into()), true).1,
                 is_set: |c| !c.$($field).+.0.is_empty(),
-            },
+            }),
         }
+    };
+}
+
+/// Defines a URL path of the `keeper` section whose field is named like its key.
+macro_rules! keeper_path {
+    ($field:ident $about:literal) => {
+        extra_setting(
+            concat!("keeper.", stringify!($field)),
+            $about,
+            SettingAccessor::Text {
+                allowed: "a URL path of letters, digits and `/_.-`",
+                set: |c, text| {
+                    c.keeper.$field = text.into();
+                    text.starts_with('/') && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c))
+                },
+                get: |c| Some(c.keeper.$field.clone()),
+            },
+        )
     };
 }
 
@@ -592,11 +610,10 @@ pub static SETTINGS: &[Setting] = &[
         |c| &mut c.watch.replay,
         |c| c.watch.replay,
     ),
-    flag_setting(
+    extra_setting(
         "feed.enabled",
         "Serve the change feed. If off, its requests fail with Unimplemented and `/api/feed` with 404. Watch replay is not affected.",
-        |c, on| c.feed.set_enabled(on),
-        |c| c.feed.is_enabled(),
+        SettingAccessor::Switch { slot: |c| &mut c.is_feed_enabled, get: |c| c.is_feed_enabled },
     ),
     number_setting(
         "feed.buffer_mb",
@@ -626,8 +643,8 @@ pub static SETTINGS: &[Setting] = &[
         "",
         "Size to which the change files may grow for `feed.retention_s`, in MiB.",
         (256, 640_000),
-        |c, n| c.feed.set_retention_limit_mb(n),
-        |c| c.feed.retention_limit_mb(),
+        |c, n| c.feed.retention_mb = n,
+        |c| c.feed.retention_mb,
     ),
     text_setting(
         "auth.required",
@@ -767,20 +784,20 @@ pub static SETTINGS: &[Setting] = &[
         key: "digest_auth.super_digest",
         zoo: "DigestAuthenticationProvider.superDigest",
         about: "Digest of the super user, who passes every ACL check and has operator rights. Generate it with `falconer digest USER`. Never printed or logged.",
-        access: SettingAccessor::Secret {
+        field: SettingField::Config(SettingAccessor::Secret {
             allowed: "user:base64(hash(user:password))",
             set: |c, text| match text.split_once(':') {
                 Some((user, digest)) if !user.is_empty() && !digest.is_empty() => (c.digest_auth.super_digest = Some(text.into()), true).1,
                 _ => false,
             },
             is_set: |c| c.digest_auth.super_digest.is_some(),
-        },
+        }),
     },
     text_setting(
         "admin.four_letter_words",
         "4lw.commands.whitelist",
         "Four-letter commands that the server accepts on the client port.",
-        "\"*\", or comma-separated commands from conf, cons, crst, dirs, dump, envi, gtmk, hash, isro, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, whis, wnod, wses, wtop",
+        "\"*\", or comma-separated commands from apiv, conf, cons, crst, dirs, dump, envi, ftfl, gtmk, hash, isro, lgif, mntr, ruok, srst, srvr, stat, stmk, wchc, wchp, wchs, whis, wnod, wses, wtop",
         |c, text| Whitelist::parse(text).map(|words| c.admin.four_letter_words = words).is_some(),
         |c| Some(c.admin.four_letter_words.to_string()),
     ),
@@ -864,7 +881,7 @@ pub static SETTINGS: &[Setting] = &[
     text_setting(
         "metrics.address",
         "metricsProvider.httpHost",
-        "Listen address of a separate HTTP server that serves only `/metrics`, `/readyz` and `/livez`.",
+        "Listen address of a separate HTTP server that serves only `/metrics`, `/ready`, `/readyz` and `/livez`.",
         "an IP address or a resolvable host name",
         |c, text| resolve(text).map(|address| c.metrics.address = address).is_some(),
         |c| Some(c.metrics.address.to_string()),
@@ -877,6 +894,32 @@ pub static SETTINGS: &[Setting] = &[
         |c, n| c.metrics.port = n as u16,
         |c| u64::from(c.metrics.port),
     ),
+    extra_setting(
+        "keeper.enabled",
+        "Stand in for ClickHouse Keeper: allow its larger transactions and its node names, and use its forms of `mntr`, `dirs` and the metrics. On with a Keeper configuration. Set it on every server, once all run release 0.3.0 or later.",
+        SettingAccessor::Switch { slot: |c| &mut c.keeper.enabled, get: |c| c.keeper.enabled },
+    ),
+    extra_setting(
+        "keeper.availability_zone",
+        "This server's zone, which ClickHouse reads from `/keeper/availability_zone` to prefer nearby servers.",
+        SettingAccessor::Text {
+            allowed: "a name",
+            set: |c, text| (c.keeper.availability_zone = Some(text.to_owned()).filter(|name| !name.is_empty()), true).1,
+            get: |c| c.keeper.availability_zone.clone(),
+        },
+    ),
+    extra_setting(
+        "keeper.control_port",
+        "A second port like `metrics.port`, for probes that expect Keeper's `http_control` port. 0: disabled.",
+        SettingAccessor::Number {
+            min: 0,
+            max: 65_535,
+            set: |c, n| c.keeper.control_port = n as u16,
+            get: |c| c.keeper.control_port.into(),
+        },
+    ),
+    keeper_path!(ready_path "Path at which those two ports also serve `/ready`."),
+    keeper_path!(metrics_path "Path at which those two ports also serve `/metrics`."),
     text_setting(
         "log.level",
         "",
@@ -922,12 +965,12 @@ pub static SETTINGS: &[Setting] = &[
 
 /// Returns the settings as a Markdown table for docs/reference/settings.md.
 pub fn settings_table() -> String {
-    let defaults = Config::default();
+    let (defaults, extra) = (Config::default(), ExtraConfig::default());
     let under_zoo = Config::zookeeper();
     let mut text = String::from("| setting | in a zoo.cfg | default | allowed | meaning |\n|---|---|---|---|---|\n");
     for setting in SETTINGS {
-        let ours = setting.to_toml_value(&defaults).unwrap_or_default();
-        let theirs = setting.to_toml_value(&under_zoo).unwrap_or_default();
+        let ours = setting.to_toml_value(&defaults, &extra).unwrap_or_default();
+        let theirs = setting.to_toml_value(&under_zoo, &extra).unwrap_or_default();
         // These differ only because `Config::zookeeper` has not derived them yet.
         let derived = matches!(setting.key, "session.timeout_ms_min" | "session.timeout_ms_max" | "data.log_dir");
         let default = if ours == theirs || derived || setting.zoo == "dataDir" { ours } else { format!("{ours}; {theirs} with a zoo.cfg") };

@@ -7,7 +7,7 @@ use super::error::{ConfigError, ConfigLocation};
 use super::jaas::ServerLogins;
 use super::secret::PeerSecretConfig;
 use super::text_file::read;
-use super::{ClientListenerConfig, Config, LoadedConfig, Pinning, protections};
+use super::{ClientListenerConfig, Config, FullConfig, Pinning, protections};
 use falconer_auth::tls::ClientAuth;
 use falconer_wire::members::IDS;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 
 impl ConfigBuilder {
     /// Determines this server's ID and the membership, then validates all settings. The JAAS file can refer to `system_properties`.
-    pub(super) fn finish(mut self, system_properties: &BTreeMap<String, String>) -> Result<LoadedConfig, ConfigError> {
+    pub(super) fn finish(mut self, system_properties: &BTreeMap<String, String>) -> Result<FullConfig, ConfigError> {
         let id_source = self.find_id()?;
         match self.listed.len() {
             0 => {}
@@ -148,7 +148,7 @@ impl ConfigBuilder {
     }
 
     /// Derives unset values and checks the constraints between settings, without reading any file.
-    pub(super) fn derive(mut self) -> Result<LoadedConfig, ConfigError> {
+    pub(super) fn derive(mut self) -> Result<FullConfig, ConfigError> {
         self.derive_timeouts()?;
         self.check_replication()?;
         self.check_pinning()?;
@@ -170,7 +170,7 @@ impl ConfigBuilder {
                 self.describe_key("features.skip_acl")
             ));
         }
-        Ok(LoadedConfig { config: self.config, warnings: self.warnings })
+        Ok(FullConfig { config: self.config, extra: self.extra, warnings: self.warnings })
     }
 
     /// Takes the server ID from the settings, or else from the file `myid`. Returns its source, or `None` if there is no ID.

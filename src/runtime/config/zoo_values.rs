@@ -6,7 +6,7 @@
 use super::builder::ConfigBuilder;
 use super::error::{ConfigError, ConfigLocation};
 use super::known;
-use super::setting::{RawSettingValue, Setting, SettingAccessor, number};
+use super::setting::{RawSettingValue, Setting, SettingAccessor, SettingField, number};
 use crate::admin::fourletter::Whitelist;
 
 /// How a boolean key is parsed.
@@ -177,8 +177,8 @@ pub(super) fn store(
     builder: &mut ConfigBuilder,
 ) -> Result<(), ConfigError> {
     let Err(error) = builder.set(setting, &RawSettingValue::Plain(value), written, value, place.clone()) else { return Ok(()) };
-    match (&setting.access, number(value)) {
-        (SettingAccessor::Number { min, max, .. }, Some(n)) if CLAMPED_KEYS.contains(&setting.zoo) => {
+    match (&setting.field, number(value)) {
+        (SettingField::Config(SettingAccessor::Number { min, max, .. }), Some(n)) if CLAMPED_KEYS.contains(&setting.zoo) => {
             let nearest = n.clamp((*min).into(), (*max).into()).to_string();
             builder.tolerate(error, &format!("using {nearest}"))?;
             builder.set_key(setting.key, &nearest, written, place.clone())
@@ -202,8 +202,9 @@ mod tests {
 
     #[test]
     fn every_boolean_setting_of_zookeeper_has_a_syntax() {
-        let switches =
-            SETTINGS.iter().filter(|setting| matches!(setting.access, SettingAccessor::Switch { .. }) && !setting.zoo.is_empty());
+        let switches = SETTINGS
+            .iter()
+            .filter(|setting| matches!(setting.field, SettingField::Config(SettingAccessor::Switch { .. })) && !setting.zoo.is_empty());
         let without: Vec<&str> = switches.map(|setting| setting.zoo).filter(|key| boolean_syntax(key).is_none()).collect();
         assert_eq!(without, ["zookeeperPasswords", "observerMasterPort"], "the first is Falconer's own key, the second is a port");
     }

@@ -2,12 +2,16 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
-use crate::admin::commands;
 use crate::admin::rights::Right;
 use crate::admin::web::{HttpResponse, Page};
+use crate::admin::{commands, keeper};
 use crate::control::CoreMessage;
 use crate::logging;
+use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// How long `/ready` waits for the admin thread, which it needs only for the details.
+const ROLE_WAIT: Duration = Duration::from_millis(300);
 
 /// Collects the stats that `page` needs, hides the names that the caller may not see, and renders it.
 pub async fn page(call: Call, page: Page) -> Outcome {
@@ -28,7 +32,11 @@ pub async fn page(call: Call, page: Page) -> Outcome {
         if let Some(mask) = mask {
             ephemerals.chain(stats.lists.watches.iter_mut().map(|(_, path)| path)).for_each(mask);
         }
-        page.answer(&stats, state.server.silent_ms(), &state.config.command_path)
+        let mut response = page.answer(&stats, state.server.silent_ms(), &state.config.command_path);
+        if matches!(page, Page::Metrics) && state.server.extra.keeper.enabled {
+            response.body += &keeper::prometheus(&stats);
+        }
+        response
     })
     .await
 }
@@ -36,6 +44,11 @@ pub async fn page(call: Call, page: Page) -> Outcome {
 /// A server that is ready responds without the admin thread, which expensive commands may keep busy.
 pub async fn ready(call: Call) -> Outcome {
     if call.state.server.is_ready() { Ok(HttpResponse::text(200, "ok\n")) } else { page(call, Page::Ready).await }
+}
+
+pub async fn keeper_ready(call: Call) -> HttpResponse {
+    let stats = tokio::time::timeout(ROLE_WAIT, call.state.stats(*b"srvr", Box::default())).await;
+    keeper::readiness(call.state.server.is_ready(), stats.ok().as_ref())
 }
 
 pub async fn command(call: Call, name: &str) -> Outcome {

@@ -29,6 +29,7 @@ fn routes() -> Vec<Route> {
     let mut routes = vec![
         route(GET_OR_POST, LIVENESS_PATH, Right::Probe, |call| pages::page(call, Page::Live)),
         route(GET_OR_POST, "/readyz", Right::Probe, pages::ready),
+        route(GET_OR_POST, "/ready", Right::Probe, pages::keeper_ready),
         route(GET_OR_POST, "/metrics", Right::Metrics, |call| pages::page(call, Page::Metrics)),
         route(GET_OR_POST, "/statusz", Right::Status, |call| pages::page(call, Page::Status)),
         route(GET, "/can-stop", Right::Status, ensemble::can_stop),
@@ -140,6 +141,12 @@ pub fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
     let mut routes = routes();
     if !is_admin {
         routes.retain(|route| matches!(route.right, Right::Probe | Right::Metrics));
+        let keeper = &state.server.extra.keeper;
+        for (path, alias) in [("/ready", &keeper.ready_path), ("/metrics", &keeper.metrics_path)] {
+            let original = routes.iter().find(|route| route.path == path).cloned();
+            routes.retain(|route| route.path != *alias);
+            routes.extend(original.map(|route| Route { path: alias.clone(), ..route }));
+        }
         return build("", routes);
     }
     // The command path is configurable and may overlap other routes, so the commands have their own router, which comes first.

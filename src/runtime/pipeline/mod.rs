@@ -320,6 +320,10 @@ impl PipelineDriver {
             PipelineMessage::BackupSource(to) => drop(to.send(self.pipeline.backup_source())),
             PipelineMessage::EndLocalSession(session, to) => drop(to.send(self.pipeline.end_local_session(session, now))),
             PipelineMessage::PeerQuery(PeerQueryMessage(action)) => self.peers.as_mut().map_or((), |peers| peers.query(action)),
+            PipelineMessage::ServerList(list) => {
+                self.peers().connector().set_server_list(&list);
+                self.pipeline.set_server_list(list);
+            }
             PipelineMessage::Links(links) => {
                 let mut peers = PeerLinkDriver::new(links);
                 self.early_links.drain(..).for_each(|link| peers.add(link));
