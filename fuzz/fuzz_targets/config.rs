@@ -1,4 +1,4 @@
-//! Parses each input as a zoo.cfg and as TOML. A configuration that loads must print as TOML that loads to the same configuration.
+//! Parses each input in every format. A configuration that loads must print as TOML that loads to the same configuration.
 #![no_main]
 
 use falconer::config::{ConfigSources, load};
@@ -19,7 +19,7 @@ fn read(name: &str, text: &[u8]) -> Option<String> {
 }
 
 fuzz_target!(|data: &[u8]| {
-    for name in ["zoo.cfg", "falconer.toml"] {
+    for name in ["zoo.cfg", "falconer.toml", "keeper.xml", "keeper.yaml"] {
         if let Some(printed) = read(name, data) {
             assert_eq!(read("again.toml", printed.as_bytes()).as_ref(), Some(&printed));
         }

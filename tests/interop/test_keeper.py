@@ -1,6 +1,7 @@
 """Falconer in place of ClickHouse Keeper, with raw clients. `test_keeper_client.py` uses ClickHouse's own."""
 
 import json
+import ssl
 import subprocess
 
 import keeper
@@ -54,7 +55,8 @@ def test_a_multi_read_sets_the_watches_of_its_reads(server, client, base, paddin
     reader = keeper_session(server.port)
     client.create(base + "/hidden", acl=[(30, "world", "anyone")])
     watched = [(GET_DATA, ""), (GET_CHILDREN2, ""), (EXISTS, "/a"), (GET_DATA, "/b"), (EXISTS, "/hidden")]
-    reader.ok(MULTI_READ, multi_record(*[(EXISTS, path_watch("/"))] * padding, *((op, path_watch(base + name, True)) for op, name in watched)))
+    reads = [(op, path_watch(base + name, True)) for op, name in watched]
+    reader.ok(MULTI_READ, multi_record(*[(EXISTS, path_watch("/"))] * padding, *reads))
     client.create(base + "/b")
     client.create(base + "/a")
     client.set_data(base + "/hidden", b"")
@@ -128,7 +130,7 @@ def test_a_strict_tls_port_needs_a_certificate(replicas):
     assert f"serving clients on 127.0.0.1:{port} (TLS)\n" in server.log()
     shake_hands(wire.Connection(wire.SecurePort(port)), b"\0")
     anonymous = wire.Connection(port)
-    context = wire.ssl.create_default_context(cafile=wire.CERTIFICATES / "ca.pem")
+    context = ssl.create_default_context(cafile=wire.CERTIFICATES / "ca.pem")
     with pytest.raises((OSError, wire.Closed)):
         anonymous.sock = context.wrap_socket(anonymous.sock, server_hostname="localhost")
         anonymous.handshake()

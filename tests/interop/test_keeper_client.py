@@ -17,6 +17,7 @@ pytestmark = [
 ]
 
 COMPRESSION, XID_64, TRACING = "use_compression", "use_xid_64", "pass_opentelemetry_tracing_context"
+HANDSHAKES = [[], [COMPRESSION], [XID_64], [XID_64, COMPRESSION], [TRACING], [TRACING, XID_64, COMPRESSION]]
 
 CONFIG = """<clickhouse>
     <zookeeper>{nodes}{options}<identity>user:password</identity>
@@ -72,7 +73,7 @@ def transact(run, table):
     return run(*statements, f"SELECT x FROM d.{table}")
 
 
-@pytest.mark.parametrize("options", [[], [COMPRESSION], [XID_64], [XID_64, COMPRESSION], [TRACING], [TRACING, XID_64, COMPRESSION]], ids="+".join)
+@pytest.mark.parametrize("options", HANDSHAKES, ids="+".join)
 @pytest.mark.time_limit(60)
 def test_each_handshake(tmp_path, options):
     with keeper.Replicas() as replicas, clickhouse(tmp_path, [replicas.add().start()], options) as run:

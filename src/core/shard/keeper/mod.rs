@@ -76,7 +76,6 @@ mod tests {
     use crate::shard::bounds::ShardLimits;
     use crate::shard::{ConnectionCounts, ShardConfig};
     use crate::tree::TreeState;
-    use falconer_wire::limits::OUTPUT_BYTES_MAX;
     use falconer_wire::record::ConnectRequest;
 
     /// Sends `plain` compressed on a read-only session, which needs no sequencer. The client never reads.
@@ -100,9 +99,10 @@ mod tests {
 
     #[test]
     fn compressed_requests_stay_compressed_under_backpressure() {
-        let (shard, id) = flood(ShardLimits::default(), &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000));
+        let (shard, id) =
+            flood(ShardLimits { output_bytes_max: 1000, ..ShardLimits::default() }, &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000));
         let conn = shard.conns.get(id).unwrap();
-        assert!(conn.paused && conn.unsent() >= OUTPUT_BYTES_MAX && conn.unparsed() < 2 << 20);
+        assert!(conn.paused && conn.unsent() >= 1000 && conn.unparsed() < 2 << 20);
     }
 
     #[test]
