@@ -118,6 +118,7 @@ def test_several_paths_previous_values_and_filters(make_server):
     both, deletions = Stream(server, "path=/b&path=/a&path=/a/x&from=snapshot&previous=true"), Stream(server, "path=/&kinds=deleted")
     bare = Stream(server, "path=/b&data=false")
     assert [path for _, path, _ in both.snapshot()] == ["/a", "/a/x", "/b"]
+    start = both.last_id
     client.set_data("/c", b"1")
     client.multi(*[(wire.SET_DATA, wire.set_data_record("/b", data)) for data in (b"1", b"2")])
     client.ok(503, wire.string("/a") + wire.i32(10))
@@ -128,3 +129,7 @@ def test_several_paths_previous_values_and_filters(make_server):
     assert bare.changes() == [("data_changed", "/b", None)] * 2
     for query in ("path=/&kinds=existing", "path=/&data=no", "path=/&path=x", "&".join(["path=/a"] * 65)):
         assert request(server, "GET", f"/api/feed?{query}").status == 400
+    server.terminate()
+    stored = Stream(wait_until_ready(server.start()), f"path=/&from={start}&previous=true")
+    assert base64.b64decode(stored.next()[1]["changes"][0]["previous"]["data"]) == b"0"
+    assert stored.next()[1]["changes"] + stored.next()[1]["changes"] == changes
