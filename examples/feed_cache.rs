@@ -6,7 +6,7 @@
 
 mod session;
 
-use falconer::feed::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart};
+use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart};
 use std::collections::BTreeMap;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -7,7 +7,7 @@
 
 mod session;
 
-use falconer::feed::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart, NodeUpdate};
+use falconer_client::{ConsumerError, FeedChangeKind, FeedEvent, FeedOptions, FeedStart, NodeUpdate};
 use session::{PERSISTENT, arguments, connect};
 use std::error::Error;
 use std::time::{Duration, Instant};
