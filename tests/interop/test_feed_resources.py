@@ -11,13 +11,28 @@ from pathlib import Path
 
 import pytest
 import servers
-import wire
-from test_change_feed import POSITION, REPLAY, SETTINGS, TOO_OLD, ZXID, Consumer, connect, error_of, last_zxid, metric
+from test_change_feed import (
+    POSITION,
+    REPLAY,
+    SETTINGS,
+    SNAPSHOT,
+    TOO_OLD,
+    ZXID,
+    Consumer,
+    FeedEndedError,
+    connect,
+    error_of,
+    last_zxid,
+    metric,
+)
 from test_disk import DISK_MIB, MIB, small_disk, take_all_room  # noqa: F401
+
+import wire
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 
 RELEASE = os.environ.get("FALCONER_0_2_0_BIN")
+SNAPSHOT_STALLED = 5
 MEGABYTE = bytes(1_000_000)
 
 
@@ -115,6 +130,18 @@ def test_a_server_without_memory_for_copies_resumes_feeds_and_survives_pipelined
     assert [client.receive_reply().err for _ in range(600)] == [wire.OK] * 600
     assert versions(elsewhere, client.set_data("/missed", b"").mzxid) == [1]
     assert_watch_gives_up(server, position)
+
+
+def test_a_paused_snapshot_ends_when_its_version_of_the_tree_takes_too_much_memory(make_server):
+    server = make_server(SETTINGS, prefix=["prlimit", f"--as={600 * MIB}"]).start()
+    client = connect(server.port)
+    paths = [client.create(f"/{number}", MEGABYTE) for number in range(metric(server, "tree_limit_bytes") * 2 // 3 // len(MEGABYTE))]
+    paused = Consumer(server.port, "/", SNAPSHOT, credit=1)
+    for path in paths:
+        client.set_data(path, MEGABYTE)
+    with pytest.raises(FeedEndedError) as ended:
+        paused.reach()
+    assert ended.value.args == (SNAPSHOT_STALLED, 0)
 
 
 @pytest.mark.time_limit(120)

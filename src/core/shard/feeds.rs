@@ -144,7 +144,7 @@ impl Shard {
         self.end_feed(conn.id);
     }
 
-    /// Repeats the feed mark, schedules due progress markers, and ends stalled snapshots.
+    /// Repeats the feed mark, schedules due progress markers, and ends snapshots that have stalled or hold too much memory.
     pub(super) fn tick_consumers(&mut self) {
         let may_submit = |id: &ConnId| self.conns.get(*id).is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only());
         if self.consumers.marks.is_due(self.now_ms)
@@ -158,7 +158,9 @@ impl Shard {
         for (id, consumer) in self.consumers.iter() {
             if consumer.is_idle && consumer.is_progress_due(tip, self.now_ms) {
                 self.readers.wake(Reader::Feed(id));
-            } else if consumer.snapshot.is_some() && self.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS {
+            } else if let Some(walk) = &consumer.snapshot
+                && (walk.view().is_recalled() || self.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS)
+            {
                 stalled.push(id);
             }
         }
