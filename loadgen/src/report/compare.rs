@@ -6,6 +6,9 @@ use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// An interval whose ends differ by more than this factor is not worth printing.
+const INTERVAL_SPAN_MAX: f64 = 100.0;
+
 /// The reports of one side, in round order.
 pub struct SideReports {
     pub name: String,
@@ -84,6 +87,9 @@ pub fn rows(sides: &[SideReports]) -> Vec<Vec<String>> {
             });
             if at > 0 {
                 row.push(match ratios[at - 1][number].1 {
+                    Some(ratio) if !ratio.is_significant() && ratio.high > INTERVAL_SPAN_MAX * ratio.low => {
+                        format!("{:.2}x (too few rounds)", ratio.middle)
+                    }
                     Some(ratio) => {
                         let mark = if ratio.is_significant() { "**" } else { "" };
                         format!("{mark}{:.2}x{mark} ({:.2} to {:.2})", ratio.middle, ratio.low, ratio.high)
@@ -152,6 +158,11 @@ mod tests {
         let equal = [side("A", &[400.0, 200.0, 100.0]), side("B", &[390.0, 210.0, 99.0])];
         assert_eq!(verdicts(&equal), ["B and A: no significant difference in 3 rounds"]);
         assert!(verdicts(&[side("A", &[1.0]), side("B", &[9.0])])[0].contains("one round"));
+    }
+
+    #[test]
+    fn two_noisy_rounds_give_no_interval() {
+        assert!(text(&[side("A", &[100.0, 200.0]), side("B", &[200.0, 100.0])]).contains("1.00x (too few rounds)"));
     }
 
     #[test]
