@@ -3,6 +3,7 @@
 
 pub mod dump;
 pub mod plan;
+mod rejection;
 pub mod sequence;
 mod trial;
 

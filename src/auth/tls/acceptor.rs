@@ -2,7 +2,8 @@
 //! Rebuilt when the certificates change. Construction fails if no handshake could succeed with the result.
 
 use super::certificate::Certificate;
-use super::crypto::{FAST_GROUPS, PROVIDER};
+use super::crypto::{FAST_GROUPS, PROVIDER, java_name};
+use super::error::TlsConfigError;
 use super::identity::{TlsRole, certified_key};
 use super::revocation::parse_list;
 use super::session::FRAGMENT_BYTES;
@@ -14,7 +15,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{ServerConfig, SupportedProtocolVersion};
 use std::sync::Arc;
 
 /// Client certificate policy (`ssl.clientAuth`).
@@ -47,23 +48,6 @@ impl TlsPolicy {
     }
 }
 
-/// An unusable TLS configuration. Displays as a predicate that follows the name of a file or setting.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsConfigError {
-    #[error("contains no supported private key (RSA of 2048 to 4096 bits, P-256, P-384, P-521, Ed25519)")]
-    NoKey,
-    #[error("contains no certificate for its private key")]
-    NoCertificate,
-    #[error("contains no certificate to trust")]
-    NoTrust,
-    #[error("contains an invalid revocation list: {0}")]
-    Revocations(String),
-    #[error("lists no supported version; use TLSv1.2 or TLSv1.3")]
-    Versions,
-    #[error("lists no cipher suite that is supported with these versions; supported suites: {}", cipher_names())]
-    Ciphers,
-}
-
 /// Two configurations that differ only in their key exchange groups. See [`FAST_GROUPS`].
 #[derive(Clone)]
 pub(super) struct ServerConfigs {
@@ -91,11 +75,6 @@ pub struct TlsAcceptor {
     lists_due_unix_s: Option<i64>,
 }
 
-/// Returns the Java name of a cipher suite. rustls uses a different prefix for TLS 1.3 suites.
-fn java_name(suite: &SupportedCipherSuite) -> String {
-    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
-}
-
 /// Returns a suite's rank: its position in `listed`, or else by cost. AES-128 is as secure in practice as AES-256, and its hash,
 /// SHA-256, is hardware accelerated.
 fn rank(listed: &[String], name: &str) -> usize {
@@ -103,10 +82,6 @@ fn rank(listed: &[String], name: &str) -> usize {
         Some(position) => position,
         None => ["AES_128", "AES_256"].iter().position(|cipher| name.contains(cipher)).unwrap_or(2),
     }
-}
-
-fn cipher_names() -> String {
-    ring::ALL_CIPHER_SUITES.iter().map(java_name).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns a provider with the allowed cipher suites, and the allowed versions that have at least one suite.

@@ -1,6 +1,7 @@
 //! Client-side TLS configuration and error messages for the command line. There are no default trust anchors.
 
-use super::acceptor::{TlsConfigError, provider};
+use super::acceptor::provider;
+use super::error::TlsConfigError;
 use super::identity::{TlsRole, certified_key};
 use super::trust::ServerVerifier;
 use super::{ClientAuth, KeyStore, TlsPolicy};

@@ -161,3 +161,8 @@ impl ActiveKeyExchange for P521Exchange {
         NamedGroup::secp521r1
     }
 }
+
+/// Returns the Java name of a cipher suite. rustls uses a different prefix for TLS 1.3 suites.
+pub(super) fn java_name(suite: &rustls::SupportedCipherSuite) -> String {
+    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
+}

@@ -1,8 +1,8 @@
 //! Chooses the key and the certificate chain to present, from a key store that may hold several.
 
-use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
 use super::crypto::{PROVIDER, load_ec_key};
+use super::error::TlsConfigError;
 use super::store::KeyStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::sign::CertifiedKey;

@@ -1,8 +1,9 @@
 //! TLS diagnostics for `falconer tls check`. The handshake accepts any certificate, so that each property can be checked and reported
 //! separately afterwards. These sessions are not authenticated and must not carry user data.
 
-use super::acceptor::{TlsConfigError, provider};
+use super::acceptor::provider;
 use super::certificate::Certificate;
+use super::error::TlsConfigError;
 use super::identity::{TlsRole, certified_key};
 use super::link::{BadCertificate, matches_host};
 use super::trust::{TrustStore, verify_handshake_signatures};

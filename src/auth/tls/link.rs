@@ -4,10 +4,11 @@
 //! unauthenticated until [`PeerTlsConfig::vouch`] has said which ids that certificate is valid for. A server without a certificate generates
 //! one and relies on the peer secret; [`PeerTlsSession::binding`] ties the proof of the secret to the session, so that it cannot be relayed.
 
-use super::acceptor::{TlsConfigError, provider};
+use super::acceptor::provider;
 use super::certificate::Certificate;
 use super::crypto::FAST_GROUPS;
 use super::end_entity::EndEntity;
+use super::error::TlsConfigError;
 use super::identity::{TlsRole, certified_key};
 use super::trust::{TrustStore, verify_handshake_signatures};
 use super::{ClientAuth, KeyStore, TlsPolicy, TlsSessionError};

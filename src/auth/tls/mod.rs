@@ -10,6 +10,7 @@ mod client;
 mod crypto;
 pub mod der;
 mod end_entity;
+mod error;
 mod identity;
 mod inspect;
 mod link;
@@ -21,17 +22,18 @@ mod session;
 mod store;
 mod trust;
 
-pub use acceptor::{ClientAuth, TlsAcceptor, TlsConfigError, TlsPolicy};
+pub use acceptor::{ClientAuth, TlsAcceptor, TlsPolicy};
 pub use certificate::Certificate;
 #[doc(hidden)]
 pub use client::skip_host_verification;
 pub use client::{client_config, meaning};
+pub use error::{KeyStoreError, TlsConfigError};
 pub use inspect::{CertificateSummary, HandshakeProbe, check_chain, is_for};
 pub use link::{BadCertificate, PeerTlsConfig, PeerTlsSession, is_not_tls};
 #[doc(hidden)]
 pub use revocation::read_revocations;
 pub use session::{TlsSession, TlsSessionError};
-pub use store::{KeyStore, KeyStoreError, read as read_store};
+pub use store::{KeyStore, read as read_store};
 #[doc(hidden)]
 pub use trust::is_ca;
 

@@ -3,7 +3,7 @@
 //! This module only maps algorithm identifiers to library calls. The `pkcs5` and `p12-keystore` crates do that too, but reject files that
 //! release 0.1.0 opens: salts of more than 32 bytes, 128-bit RC2, and PEM keys with PKCS#12 encryption.
 
-use super::store::KeyStoreError;
+use super::error::KeyStoreError;
 use cbc::Decryptor;
 use cbc::cipher::block_padding::Pkcs7;
 use cbc::cipher::{BlockCipherDecrypt, BlockModeDecrypt, InnerIvInit, KeyInit};

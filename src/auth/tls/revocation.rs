@@ -1,8 +1,8 @@
 //! Loads certificate revocation lists (CRLs). An issuer without a list has revoked nothing, so a file whose lists apply to no trusted
 //! certificate would silently disable revocation. Such a file is an error.
 
-use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
+use super::error::TlsConfigError;
 use super::store::{self, KeyStore};
 use std::cmp::Reverse;
 use x509_parser::revocation_list::CertificateRevocationList;

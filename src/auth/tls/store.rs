@@ -1,6 +1,7 @@
 //! Parses the key stores and trust stores that ZooKeeper installations use: PEM, PKCS#12 and JKS. The format is detected from the
 //! content. Errors never contain a password.
 
+use super::error::KeyStoreError;
 use super::password::{self, utf16};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,26 +27,6 @@ pub struct KeyStore {
     pub trusted: Vec<CertificateDer<'static>>,
     /// DER revocation lists. Only PEM files can contain them.
     pub revocations: Vec<Vec<u8>>,
-}
-
-/// An unusable store. Displays as a predicate that follows the file name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum KeyStoreError {
-    #[error("is not PEM, PKCS#12 or JKS; convert BCFKS, JCEKS and others with `keytool -importkeystore -deststoretype pkcs12`")]
-    Unknown,
-    #[error("is corrupt")]
-    Damaged,
-    #[error("cannot be decrypted: wrong password")]
-    WrongPassword,
-    #[error("uses unsupported encryption; convert it with `openssl pkcs8 -topk8 -v2 aes256`")]
-    Cipher,
-}
-
-#[doc(hidden)]
-impl From<der::Error> for KeyStoreError {
-    fn from(_: der::Error) -> KeyStoreError {
-        KeyStoreError::Damaged
-    }
 }
 
 const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];

@@ -8,10 +8,10 @@
 //! Unlike in Java, a pinned certificate must also be within its validity period and absent from the revocation lists.
 //! Revocation lists come from files only.
 
-use super::acceptor::TlsConfigError;
 use super::certificate::Certificate;
 use super::crypto::PROVIDER;
 use super::end_entity::EndEntity;
+use super::error::TlsConfigError;
 use super::identity::TlsRole;
 use super::link::matches_host;
 use super::revocation::parse_list;

@@ -2,6 +2,8 @@
 //!
 //! Each write is conditional on the version that was read, so a concurrent change is never overwritten.
 
+pub use super::rejection::RejectedChange;
+
 use super::sequence::{self, CounterAdvance, CounterOptions, count_children};
 use super::{SubtreeEntry, trial};
 use crate::connection::{ClientConnection, WINDOW};
@@ -13,7 +15,7 @@ use falconer_wire::acl_text::EncodedAcl;
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::{FRAME_BYTES_MAX, MULTI_OPS_MAX};
-use falconer_wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request, opcode};
+use falconer_wire::request::{AclList, CreateRequest, MultiOps, OPEN_ACL, Request};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -38,40 +40,6 @@ pub struct ChangePlan {
     pub advance: Vec<CounterAdvance>,
     /// ACL changes, which cannot be part of a transaction.
     pub protect: Vec<SubtreeEntry>,
-}
-
-/// The operation that the server rejected.
-pub struct RejectedChange {
-    /// `None` for the advance of a counter.
-    opcode: Option<i32>,
-    pub code: Code,
-    pub path: String,
-}
-
-impl RejectedChange {
-    pub fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
-        RejectedChange { opcode: Some(request.opcode()), code, path: path.into() }
-    }
-
-    pub fn of_counter(code: Code, path: String) -> RejectedChange {
-        RejectedChange { opcode: None, code, path }
-    }
-
-    /// Returns true if another client changed the node after the changes were planned.
-    pub fn is_overtaken(&self) -> bool {
-        matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
-    }
-
-    pub fn error(&self) -> CliError {
-        let RejectedChange { code, path, .. } = self;
-        match self.opcode {
-            Some(opcode) => CliError::refused(opcode, *code, path),
-            None if *code == Code::NO_AUTH => {
-                CliError::Failed(format!("cannot advance the sequence counter of {path} without the create and delete permissions on it"))
-            }
-            None => CliError::Failed(format!("cannot advance the sequence counter: {}", CliError::refused(opcode::CREATE, *code, path))),
-        }
-    }
 }
 
 /// A write, with the path to show if it is rejected.

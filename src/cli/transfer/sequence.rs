@@ -4,7 +4,7 @@
 //! it is advanced by creating and deleting a child within one transaction. That works on every server, and no client can read the child.
 
 use super::SubtreeEntry;
-use super::plan::RejectedChange;
+use super::rejection::RejectedChange;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::path::{ROOT, child};

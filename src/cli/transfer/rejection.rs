@@ -1,0 +1,39 @@
+//! A planned change that the server rejected, and its message.
+
+use crate::error::CliError;
+use falconer_wire::code::Code;
+use falconer_wire::request::{Request, opcode};
+
+/// The operation that the server rejected.
+pub struct RejectedChange {
+    /// `None` for the advance of a counter.
+    opcode: Option<i32>,
+    pub code: Code,
+    pub path: String,
+}
+
+impl RejectedChange {
+    pub fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
+        RejectedChange { opcode: Some(request.opcode()), code, path: path.into() }
+    }
+
+    pub fn of_counter(code: Code, path: String) -> RejectedChange {
+        RejectedChange { opcode: None, code, path }
+    }
+
+    /// Returns true if another client changed the node after the changes were planned.
+    pub fn is_overtaken(&self) -> bool {
+        matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
+    }
+
+    pub fn error(&self) -> CliError {
+        let RejectedChange { code, path, .. } = self;
+        match self.opcode {
+            Some(opcode) => CliError::refused(opcode, *code, path),
+            None if *code == Code::NO_AUTH => {
+                CliError::Failed(format!("cannot advance the sequence counter of {path} without the create and delete permissions on it"))
+            }
+            None => CliError::Failed(format!("cannot advance the sequence counter: {}", CliError::refused(opcode::CREATE, *code, path))),
+        }
+    }
+}
