@@ -3,7 +3,7 @@
 //! The kernel counts each thread's time on a CPU and in the run queue, so a thread does no accounting of its own, except for the time
 //! in which it polls for work. Without `schedstat` in procfs there are no figures.
 
-use crate::admin::threads::{APPLY_THREAD, PIPELINE_THREAD, ThreadStats};
+use crate::admin::threads::{ThreadLoads, ThreadStats};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -99,16 +99,12 @@ impl ThreadMonitor {
         if let Ok(task) = std::fs::read_link("/proc/thread-self") {
             let (schedstat, mut threads) = (Path::new("/proc").join(task).join("schedstat"), self.threads());
             threads.push(MonitoredThread { name: name.into(), schedstat, poll_time: poll_time.clone(), history: LoadHistory::default() });
-            // The serial threads, then the shards by number.
-            threads.sort_by_cached_key(|MonitoredThread { name, .. }| {
-                (name != PIPELINE_THREAD, name != APPLY_THREAD, name.len(), name.clone())
-            });
         }
         poll_time
     }
 
     /// Returns the current figures, labelled with the id of this `server`.
-    pub fn stats(&self, server: u16, now_ms: u64) -> Vec<ThreadStats> {
+    pub(crate) fn stats(&self, server: u16, now_ms: u64) -> ThreadLoads {
         let stats = |thread: &mut MonitoredThread| {
             let times = thread.read()?;
             thread.history.update(times);

@@ -253,7 +253,7 @@ impl MetricList {
         ];
         gauges.into_iter().for_each(|(name, value)| self.add_own(name, MetricValue::Gauge(value)));
         self.add_own("io_shortages", MetricValue::Counter(resources.io_shortages));
-        for thread in &resources.threads {
+        for thread in resources.threads.iter() {
             let values = [
                 ("thread_busy_us", MetricValue::Counter(thread.busy_us)),
                 ("thread_cpu_wait_us", MetricValue::Counter(thread.waiting_us)),
@@ -523,7 +523,7 @@ mod tests {
         let mut stats = leader();
         stats.certificate = Some(CertificateStatus { days_left: 30, is_stale: false });
         stats.audit_lost = Some(0);
-        stats.resources.threads = vec![Default::default()];
+        stats.resources.threads = [crate::admin::threads::ThreadStats { name: "apply".into(), ..Default::default() }].into_iter().collect();
         stats.quota_refusals = [("app".to_owned(), 1)].into();
         stats.totals.stages = vec![LatencyHistogram::default(); WriteStage::ALL.len()];
         let text = prometheus(&stats);

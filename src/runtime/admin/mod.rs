@@ -316,9 +316,9 @@ impl MemoryParts {
 
 /// The limits of the resource plan, the shortages that the server has met, and the load of its threads.
 #[doc(hidden)]
-#[derive(Clone, PartialEq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ResourceStats {
-    pub(crate) threads: Vec<threads::ThreadStats>,
+    pub(crate) threads: threads::ThreadLoads,
     pub(crate) tree_bytes_max: u64,
     pub(crate) client_bytes_max: u64,
     pub(crate) connections_max: u64,

@@ -2,6 +2,7 @@
 
 use super::top::Top;
 use super::{ResourceStats, ServerStats};
+use falconer_wire::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const PIPELINE_THREAD: &str = "pipeline";
@@ -40,6 +41,53 @@ impl ThreadStats {
     }
 }
 
+/// The [`ThreadStats`] of one server in a table of fixed size, because [`ResourceStats`] is `Copy` and `Eq`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ThreadLoads([Option<ThreadLoad>; 2 + SHARDS_MAX]);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct ThreadLoad {
+    server: u16,
+    /// The shares of the time spent working and waiting, in hundredths of a percent.
+    shares: [u16; 2],
+    busy_us: u64,
+    waiting_us: u64,
+}
+
+impl ThreadLoads {
+    /// Returns the name of each slot.
+    fn names() -> impl Iterator<Item = String> {
+        [PIPELINE_THREAD.into(), APPLY_THREAD.into()].into_iter().chain((0..SHARDS_MAX).map(shard_name))
+    }
+
+    /// Returns the serial threads, and then the shards by number.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = ThreadStats> {
+        self.0.iter().zip(ThreadLoads::names()).filter_map(|(load, name)| {
+            let ThreadLoad { server, shares, busy_us, waiting_us } = (*load)?;
+            let [busy_percent, waiting_percent] = shares.map(|share| f64::from(share) / 100.0);
+            Some(ThreadStats { server, name, busy_percent, waiting_percent, busy_us, waiting_us })
+        })
+    }
+}
+
+impl Default for ThreadLoads {
+    fn default() -> ThreadLoads {
+        ThreadLoads([None; _])
+    }
+}
+
+impl FromIterator<ThreadStats> for ThreadLoads {
+    fn from_iter<I: IntoIterator<Item = ThreadStats>>(threads: I) -> ThreadLoads {
+        let mut loads = ThreadLoads::default();
+        for ThreadStats { server, name, busy_percent, waiting_percent, busy_us, waiting_us } in threads {
+            let slot = ThreadLoads::names().position(|known| known == name).expect("the thread is a shard or a serial stage");
+            let shares = [busy_percent, waiting_percent].map(|percent| (percent * 100.0).round() as u16);
+            loads.0[slot] = Some(ThreadLoad { server, shares, busy_us, waiting_us });
+        }
+        loads
+    }
+}
+
 impl ResourceStats {
     /// Returns how busy a shard is; 0 if that is unknown.
     pub(crate) fn shard_percent(&self, shard: usize) -> f64 {
@@ -59,7 +107,7 @@ pub struct LoadReport {
 
 impl LoadReport {
     pub(crate) fn of(stats: &ServerStats) -> LoadReport {
-        LoadReport { top: stats.top.clone().unwrap_or_default(), threads: stats.resources.threads.clone() }
+        LoadReport { top: stats.top.clone().unwrap_or_default(), threads: stats.resources.threads.iter().collect() }
     }
 
     /// Adds another server's report.

@@ -6,6 +6,7 @@ use falconer_core::keeper::{KeeperProfile, WriteRules};
 
 /// The result of [`load_full`](super::load_full).
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct FullConfig {
     pub config: Config,
     pub extra: ExtraConfig,
@@ -15,6 +16,7 @@ pub struct FullConfig {
 
 /// The settings outside [`Config`].
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct ExtraConfig {
     pub(crate) is_feed_enabled: bool,
     pub(crate) keeper: KeeperConfig,
