@@ -299,7 +299,7 @@ impl Member {
                 remember(&mut self.known.origins, origin);
             }
             let wall_ms = self.wall_ms();
-            self.node.up(0, up, &self.state, self.now_ms, wall_ms);
+            self.node.on_shard_message(0, up, &self.state, self.now_ms, wall_ms);
             rest = behind;
         }
     }
@@ -354,7 +354,7 @@ impl Member {
             }
             ZabEffect::Feed { after, token } => {
                 let batches = self.log.iter().filter(|batch| batch.position().zxid > after.zxid).map(|batch| copy(batch));
-                self.node.fed(token, Some(batches.collect()), now_ms);
+                self.node.on_batches_read(token, Some(batches.collect()), now_ms);
             }
             ZabEffect::ReadSnapshot { peer, pointer, offset } => {
                 let bytes = vec![1; 300.min(pointer.bytes - offset) as usize];
