@@ -18,6 +18,8 @@ from test_loadgen import LOADGEN, loadgen
 pytestmark = [pytest.mark.falconer_only("ZooKeeper has no shards"), pytest.mark.time_limit(120)]
 
 SETTINGS = {"tickTime": 2000, "4lw.commands.whitelist": "*", "admin.enableServer": "false", "threads.pipeline": "dedicated"}
+# The idle sessions send no pings.
+SETTINGS |= {"minSessionTimeout": 120_000, "maxSessionTimeout": 120_000}
 
 
 @contextmanager
