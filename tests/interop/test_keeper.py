@@ -9,6 +9,7 @@ import namespaces
 import pytest
 import servers
 import wire
+from admin_client import request, token, wait_until_ready, with_admin_port
 from wire import CREATE, EXISTS, GET_CHILDREN2, GET_DATA, MULTI, MULTI_READ, create_record, i32, i64, multi_record, path_watch, string
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has none of this")
@@ -121,6 +122,14 @@ def test_probes_commands_and_metrics(replicas):
     assert f"\nClickHouseAsyncMetrics_KeeperZnodeCount {mntr['zk_znode_count']}\n" in server.get("/metrics", server.metrics_port)[1]
 
 
+def test_commands_still_report_the_recursive_removal_of_a_missing_node(make_server):
+    server = wait_until_ready(make_server(with_admin_port() | {"keeper.enabled": "true"}).start())
+    assert "ClickHouseMetrics_KeeperAliveConnections" in str(request(server, "GET", "/metrics").body)
+    assert request(server, "DELETE", "/api/node?path=/none&below=true&nodes_max=5", token(server)).status == 404
+    done = subprocess.run([servers.BINARY, "deleteall", "/none", "--server", server.hosts], capture_output=True, text=True, check=False)
+    assert done.returncode != 0 and "/none" in done.stderr
+
+
 def test_a_strict_tls_port_needs_a_certificate(replicas):
     port = servers.free_port()
     files = {"certificateFile": "server.pem", "privateKeyFile": "server.pem", "caConfig": "ca.pem"}
@@ -162,6 +171,7 @@ def test_an_operator_scales_by_rewriting_the_server_list(replicas, operator):
     third.terminate()
     keeper.scale([first, second])
     assert client.children("/")[0] == ["0", "1", "2", "zookeeper"], "the connection has survived"
+    assert "not in effect" not in first.log()
 
     second.terminate()
     wire.eventually(lambda: first.get("/ready")[0] == 503, every_s=0.2)

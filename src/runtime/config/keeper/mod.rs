@@ -180,10 +180,9 @@ impl KeeperKeys<'_> {
             self.take(key).map(value).transpose()
         };
         let top = path("path")?.unwrap_or(DEFAULT_PATH.into());
-        // A Keeper inside a ClickHouse server uses the subdirectory.
-        let base = path("keeper_server.storage_path")?
-            .or(Some(top.join("coordination")).filter(|inner| inner.join("snapshots").is_dir()))
-            .unwrap_or(top);
+        // A Keeper inside a ClickHouse server uses the subdirectory, which Keeper's image creates in any case.
+        let in_use = [top.clone(), top.join("coordination")].into_iter().find(|base| base.join("snapshots").is_dir());
+        let base = path("keeper_server.storage_path")?.or(in_use).unwrap_or(top);
         let snapshots = path("keeper_server.snapshot_storage_path")?.unwrap_or(base.join("snapshots"));
         let logs = path("keeper_server.log_storage_path")?.unwrap_or(base.join("logs"));
         (self.builder.config.data.dir, self.builder.config.data.log_dir) = (snapshots, logs);
@@ -204,6 +203,8 @@ impl KeeperKeys<'_> {
         let hosts = self.root.take_all("interserver_listen_host");
         let is_unrestricted = hosts.is_empty() || hosts.iter().any(|host| is_wildcard(&host.text));
         self.builder.config.replication.listen_on_all_addresses = is_unrestricted && !listed.iter().all(|one| is_on_loopback(&one.server));
+        // This default would otherwise follow the number of servers, which changes without a restart.
+        self.builder.set_at.entry("limits.sessions_per_address_max").or_insert(listed[0].place.clone());
         self.builder.set_servers(listed);
         Ok(())
     }

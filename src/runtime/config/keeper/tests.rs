@@ -89,6 +89,15 @@ fn files_merge_in_path_order_and_references_are_resolved() {
 }
 
 #[test]
+fn the_default_directories_are_those_that_keeper_has_used() {
+    let yaml = YAML.replace("  storage_path: /nowhere\n", "") + "path: DIR/lib";
+    let files = [("k.yaml", yaml.as_bytes()), ("lib/coordination/snapshots/x", b""), ("lib/snapshots/x", b"")];
+    for (count, expected) in [(1, "lib/snapshots"), (2, "lib/coordination/snapshots"), (3, "lib/snapshots")] {
+        assert!(load(&files[..count]).unwrap().config.data.dir.ends_with(expected), "{count}");
+    }
+}
+
+#[test]
 fn falconers_own_settings_override_keepers() {
     let FullConfig { config, extra, .. } = with_override("falconer: {data: {dir: /other}, feed: {enabled: false}}").unwrap();
     assert_eq!((config.data.log_dir.to_str(), extra.is_feed_enabled, config.feed.retention_mb), (Some("/other"), false, 1024));
