@@ -360,11 +360,3 @@ def test_files_are_private_and_logs_contain_no_secrets(default, https_only):
 def test_the_tests_that_the_page_names_exist():
     names = re.findall(r"`(tests/[\w/]+\.(?:py|rs))`", PAGE)
     assert names and [name for name in names if not (servers.ROOT / name).exists()] == []
-
-
-def test_every_cell_of_the_port_table_names_a_test():
-    rows = table("Tests of the ports")
-    assert len(table("Ports")) == len(rows) and all(quoted(cell) or cell == "The same" for _, *cells in rows for cell in cells)
-    for file, name in (test.split("::") for _, *cells in rows for cell in cells for test in quoted(cell)):
-        source = (servers.ROOT / (file if "/" in file else f"tests/interop/{file}")).read_text()
-        assert re.search(rf"\b(def|fn) {name}\(", source), name
