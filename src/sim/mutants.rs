@@ -70,6 +70,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("IgnoresEditedList", "an edited server list never takes effect"),
     ("AdoptsAnyList", "a server list takes effect although most voters run with the current one"),
     ("OneFileTakesVotes", "one server's list removes voters whose files disagree"),
+    ("ConfirmsByAccident", "a reconfig that names no version confirms the list in one server's file"),
     ("RejectsUpcomingServers", "a member whose file is not edited rejects the servers that an edited list adds"),
     ("SoleVoterAsksNoObserver", "an empty server that is a quorum by itself bootstraps before the servers that it lists have responded"),
     ("NewestLinkWins", "a second process with a server's id replaces that server's links"),

@@ -145,13 +145,16 @@ impl Sequencer {
         Ok(members)
     }
 
-    /// With reconfiguration disabled, a reconfig can only confirm an edited list, by removing the same voters. Returns that list.
+    /// With reconfiguration disabled, a reconfig can only confirm an edited list, which this returns. It must name the current version, remove
+    /// the same voters and change nothing else, so that no client confirms a wrong file by accident.
     ///
     /// The list is an operator's own, so the right to administer the root suffices. An ensemble without ACLs then needs no super user.
     fn validate_confirmation(&self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
         let ((list, removed), current) = self.lists.unconfirmed().zip(self.lists.membership()).ok_or(Code::RECONFIG_DISABLED)?;
         let requested = requested_members(wanted, current).map_err(|_| Code::RECONFIG_DISABLED)?;
-        if removed.iter().any(|server| requested.get(*server).is_some()) {
+        let stays = |server: &&Member| list.get(server.id).is_some() || !removed.contains(&server.id) && requested.get(server.id).is_some();
+        let is_deliberate = wanted.version != -1 || mutant!(ConfirmsByAccident);
+        if !is_deliberate || !current.servers().iter().filter(stays).eq(requested.servers()) {
             return Err(Code::RECONFIG_DISABLED);
         }
         if wanted.version != -1 && wanted.version as u64 != current.version {
