@@ -444,6 +444,8 @@ fn lost_majority(plan: &mut SimPlan, rng: &mut SimRng) {
 fn flipped_bits(plan: &mut SimPlan, rng: &mut SimRng) {
     plain_ensemble(plan, *rng.pick(&[1, 2, 3, 3, 3, 5]));
     (plan.focus, plan.scrubs, plan.relays, plan.duration_ms) = (WorkloadFocus::LargeTree, true, false, 2500);
+    // A consumer of the root would read the corrupt node before a scrub finds it.
+    plan.consumers = 0;
     let (at_ms, server) = (900 + rng.below(400) as u64, if rng.chance(40) { 0 } else { voter(plan, rng) });
     let site = *rng.pick(&[FlipSite::Data, FlipSite::Stat, FlipSite::Name]);
     let flip = |server, site, rng: &mut SimRng| SimFault::FlipBit { server, site, pick: rng.roll() as u32 };
