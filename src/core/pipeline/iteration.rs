@@ -125,6 +125,12 @@ impl Pipeline {
         self.commit_window = CommitWindow::new(limit_us);
     }
 
+    /// Replaces the configured server list of an ensemble member.
+    #[doc(hidden)]
+    pub fn set_server_list(&mut self, configured: falconer_wire::members::Members) {
+        self.node.set_server_list(configured);
+    }
+
     /// Connects the pipeline to its server's change feed. Call before the first batch is applied.
     pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
         hub.set_loaded_at(self.journal.superblock().cluster, self.tree.position());

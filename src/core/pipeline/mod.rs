@@ -143,11 +143,3 @@ pub trait PipelineInputs {
 
 #[cfg(test)]
 mod tests;
-
-impl Pipeline {
-    /// Replaces the configured server list of an ensemble member.
-    #[doc(hidden)]
-    pub fn set_server_list(&mut self, configured: falconer_wire::members::Members) {
-        self.node.set_server_list(configured);
-    }
-}

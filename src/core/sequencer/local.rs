@@ -6,7 +6,7 @@
 
 use super::deadlines::{SessionDeadlines, SessionHolder};
 use super::owners::PendingSessionOwner;
-use super::{Sequencer, SequencerEffect};
+use super::{Sequencer, SequencerConfig, SequencerEffect};
 use crate::conn_id::ConnId;
 use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
 use crate::id_map::IdMap;
@@ -75,6 +75,33 @@ impl LocalSessions {
                 return id;
             }
         }
+    }
+
+    fn create(
+        &mut self,
+        config: &SequencerConfig,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        state: &TreeView,
+        now_ms: u64,
+    ) -> SequencerResponse {
+        let most = config.local.sessions_max;
+        if most > 0 && state.session_count() + self.len() >= most {
+            return SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED };
+        }
+        let mut terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
+        let session = self.next_id(origin.server, config.boot, |id| state.session(id).is_some());
+        if config.zookeeper_passwords {
+            terms.password = zookeeper::password(session);
+        }
+        self.own(session, terms, *origin, now_ms);
+        SequencerResponse::Attached { session, terms }
+    }
+
+    /// Returns a session whose timeout has passed. The caller ends it.
+    fn next_expired(&mut self, now_ms: u64) -> Option<i64> {
+        let session_ms = self.deadlines.turn(now_ms);
+        self.deadlines.due(session_ms, |_| false)
     }
 
     /// Makes `owner` the session's connection and restarts its timeout.
@@ -151,7 +178,7 @@ impl Sequencer {
     /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
     pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> bool {
         let what = match submit.opcode {
-            op::CREATE_SESSION => self.create_local_session(origin, submit, state, now_ms),
+            op::CREATE_SESSION => self.local.create(&self.config, origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
                 let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
                 match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
@@ -176,20 +203,6 @@ impl Sequencer {
         let message = FromSequencer::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
         self.effects.push_back(SequencerEffect::Down { shard: origin.shard, message });
         true
-    }
-
-    fn create_local_session(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> SequencerResponse {
-        let most = self.config.local.sessions_max;
-        if most > 0 && state.session_count() + self.local.len() >= most {
-            return SequencerResponse::Refused { code: Code::QUOTA_EXCEEDED };
-        }
-        let mut terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
-        let session = self.local.next_id(self.server(), self.config.boot, |id| state.session(id).is_some());
-        if self.config.zookeeper_passwords {
-            terms.password = zookeeper::password(session);
-        }
-        self.local.own(session, terms, *origin, now_ms);
-        SequencerResponse::Attached { session, terms }
     }
 
     /// Ends a local session. `requester`: the connection that requested this, if any.
@@ -231,8 +244,7 @@ impl Sequencer {
         if !self.gate.is_open() || self.local.by_id.is_empty() {
             return;
         }
-        let session_ms = self.local.deadlines.turn(now_ms);
-        while let Some(session) = self.local.deadlines.due(session_ms, |_| false) {
+        while let Some(session) = self.local.next_expired(now_ms) {
             self.expired += 1;
             self.end_local_session(session, None);
         }

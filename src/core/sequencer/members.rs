@@ -4,19 +4,24 @@
 //! operators edit the configuration (`server_lists`). Requests get ZooKeeper's checks in ZooKeeper's order. The replication layer decides
 //! when a membership takes effect.
 
-use super::*;
+use super::server_lists::PendingListChange;
+use super::{Sequencer, SequencerEffect};
 use crate::acl::perm;
-use crate::handoff::message::op;
+use crate::handoff::message::{SequencerResponse, SubmitRequest, op};
 use crate::peer::ReplicationView;
 use crate::prepare::RequestContext;
+use crate::tree::TreeView;
 use crate::tree::path::CONFIG;
-use crate::zab::TransferOutcome;
+use crate::zab::quorum::Ensemble;
 use crate::zab::voters::VersionedMembership;
+use crate::zab::{RoleStatus, TransferOutcome};
 use falconer_wire::code::Code;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::extension::opcode::LEAD;
 use falconer_wire::members::{Member, Members, MembershipError, NO_SERVER};
+use falconer_wire::mutant;
 use falconer_wire::request::{ReconfigRequest, Request};
+use falconer_wire::txn::{Op, Origin};
 use falconer_wire::zxid::Zxid;
 
 /// A proposed membership change. Nothing else is proposed until it commits.
@@ -62,12 +67,6 @@ impl Sequencer {
     /// Returns an edited server list that has not taken effect.
     pub fn pending_list_change(&self) -> Option<&PendingListChange> {
         self.lists.pending()
-    }
-
-    /// Sets the rules that writes must meet while this server leads.
-    #[doc(hidden)]
-    pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
-        self.prepare.rules = rules;
     }
 
     pub(crate) fn set_server_list(&mut self, configured: Members) {

@@ -34,13 +34,12 @@ pub(crate) use pinned::{PinPressure, PinnedBudget};
 pub use server_lists::{ListAnnouncement, PendingListChange};
 pub use validation::{ValidationJob, ValidationResult};
 
-use crate::handoff::message::{FromSequencer, SequencerResponse, SubmitRequest, ToSequencer};
+use crate::handoff::message::{FromSequencer, ToSequencer};
 use crate::log::EpochPromise;
 use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
 use crate::prepare::Preparer;
 use crate::tree::{TreeState, TreeView};
-use crate::zab::quorum::Ensemble;
 use crate::zab::{self, LearnerStats, RoleStatus, Zab, ZabStartState};
 use clients::ClientIdentities;
 use deadlines::{SessionDeadlines, SessionHolder};

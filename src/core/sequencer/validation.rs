@@ -61,6 +61,12 @@ impl ValidationJob {
 }
 
 impl Sequencer {
+    /// Sets the rules that writes must meet while this server leads.
+    #[doc(hidden)]
+    pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
+        self.prepare.rules = rules;
+    }
+
     pub(crate) fn has_queued_check(&self) -> bool {
         matches!(self.validation, Some(ValidationState::Queued(_)))
     }
