@@ -533,7 +533,7 @@ impl SimClient {
                 self.last_zxid = self.last_zxid.max(zxid.unwrap_or_default());
                 self.expected_watches.on_watch_event(kind, &path);
             }
-            CheckedFrame::Reply { request, zxid, err, record } => {
+            CheckedFrame::Reply { ask: request, zxid, err, record } => {
                 self.waiting -= 1;
                 self.tally.replies += 1;
                 (self.last_zxid, self.reply_zxid) = (zxid, zxid);

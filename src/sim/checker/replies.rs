@@ -25,7 +25,7 @@ pub enum CheckedHandshake {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CheckedFrame {
     Reply {
-        request: Rc<SimRequest>,
+        ask: Rc<SimRequest>,
         zxid: Zxid,
         err: Code,
         /// The response body after the header.
@@ -171,7 +171,7 @@ impl ClientChecker {
         if let Some(token) = waiting.token {
             self.registers.complete(token, register_reply(header.err, record, &waiting.request));
         }
-        CheckedFrame::Reply { request: waiting.request, zxid, err: header.err, record: record.to_vec() }
+        CheckedFrame::Reply { ask: waiting.request, zxid, err: header.err, record: record.to_vec() }
     }
 
     /// Checks the response to a write or a sync.
