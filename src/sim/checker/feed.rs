@@ -184,7 +184,14 @@ impl ClientChecker {
             violated("K3", format_args!("{interest:?} moves from {after} to {until}, despite the restore at {at}"));
         }
         let got: Vec<_> = groups.iter().map(|group| (group.position.zxid, group.time_ms, group.changes.clone())).collect();
-        let expected = self.expected_groups(interest, after, until);
+        // A scan that finds nothing visible moves the cursor without a message, and an ACL may have changed since.
+        let was_scanned_earlier = |zxid: Zxid| {
+            let is_hidden = |now| self.expected_groups(&Interest { now, ..interest.clone() }, zxid.previous(), zxid).is_empty();
+            got.first().is_none_or(|first| zxid < first.0)
+                && self.model.changes_between(zxid.previous(), interest.now).iter().any(|later| is_hidden(later.zxid))
+        };
+        let mut expected = self.expected_groups(interest, after, until);
+        expected.retain(|(zxid, ..)| !was_scanned_earlier(*zxid));
         if until < after || got != expected {
             violated("K1", format_args!("{interest:?} receives from {after} to {until} {got:?}, expected {expected:?}"));
         }
