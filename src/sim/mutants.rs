@@ -119,7 +119,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
 /// the search then takes longer, and the seed should be updated.
 pub const NOTICED_BY: &[(&str, u64)] = &[
     ("CommitsOldEpochsByCounting", 253),
-    ("AcksEpochWhileWriting", 99),
+    ("AcksEpochWhileWriting", 147),
     ("VotesForShorterHistory", 6),
     ("SendsWithHole", 4),
     ("ClaimsWhatIsInMemory", 14),
@@ -186,7 +186,7 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("ProposesMalformedHost", 4),
     ("TwoChangesAtOnce", 4),
     ("AnswersUncommitted", 216),
-    ("SlowDiskLeadsOn", 78),
+    ("SlowDiskLeadsOn", 293),
     ("OnlyWholeMessagesCount", 71),
     ("HeartbeatsWaitForData", 233),
     ("LargeBatchLooksStalled", 195),
