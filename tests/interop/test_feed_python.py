@@ -114,7 +114,8 @@ def test_another_thread_or_a_signal_handler_can_close_a_feed(served):
     for by_signal in (False, True):
         feed = Feed(address, "/quiet", timeout=600)
         next(feed)
-        threading.Timer(0.1, (lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)) if by_signal else feed.close).start()
+        action = (signal.pthread_kill, [threading.get_ident(), signal.SIGUSR1]) if by_signal else (feed.close, [])
+        threading.Timer(0.1, *action).start()
         assert not any(event.changes for event in feed)
     signal.signal(signal.SIGUSR1, handler)
     wire.eventually(lambda: metric(server, "feed_consumers") == 0)
