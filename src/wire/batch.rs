@@ -346,6 +346,7 @@ impl Batch {
     }
 
     /// Returns the bytes sent to peers: header, transactions and offset table.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.buf[LOCAL_HEADER_BYTES..LOCAL_HEADER_BYTES + self.header.bytes as usize]
     }

@@ -33,24 +33,29 @@ impl<'a> JuteReader<'a> {
         Ok(*first)
     }
 
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, Malformed> {
         self.array().map(|[b]| b)
     }
 
+    #[inline]
     pub fn i32(&mut self) -> Result<i32, Malformed> {
         self.array().map(i32::from_be_bytes)
     }
 
+    #[inline]
     pub fn i64(&mut self) -> Result<i64, Malformed> {
         self.array().map(i64::from_be_bytes)
     }
 
     /// Reads a boolean. Any non-zero byte is true, as in Java's `readBoolean`.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         self.array().map(|[b]| b != 0)
     }
 
     /// Reads a buffer. Returns `None` for null (length -1).
+    #[inline]
     pub fn buffer(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
         let len = self.i32()?;
         if len == -1 {
@@ -63,13 +68,13 @@ impl<'a> JuteReader<'a> {
     }
 
     /// Reads a string. Invalid UTF-8 becomes U+FFFD, as in Java's `new String(bytes, UTF_8)`.
-    #[inline]
+    #[inline(always)]
     pub fn string(&mut self) -> Result<Option<Cow<'a, str>>, Malformed> {
         Ok(self.buffer()?.map(|bytes| text::of(bytes).map_or_else(|| String::from_utf8_lossy(bytes), Cow::Borrowed)))
     }
 
     /// Reads a non-null string.
-    #[inline]
+    #[inline(always)]
     pub fn required(&mut self) -> Result<Cow<'a, str>, Malformed> {
         self.string()?.ok_or(Malformed)
     }
@@ -81,6 +86,7 @@ impl<'a> JuteReader<'a> {
 
     /// Reads the count of a vector whose elements take at least `element_bytes_min` each. Returns `None` for null (count -1). Any other
     /// negative count is an empty vector, as in Java.
+    #[inline]
     pub fn vector(&mut self, element_bytes_min: usize) -> Result<Option<usize>, Malformed> {
         let count = self.i32()?;
         if count == -1 {
@@ -94,19 +100,23 @@ impl<'a> JuteReader<'a> {
     }
 }
 
+#[inline]
 pub fn write_i32(out: &mut Vec<u8>, value: i32) {
     out.extend_from_slice(&value.to_be_bytes());
 }
 
+#[inline]
 pub fn write_i64(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(&value.to_be_bytes());
 }
 
+#[inline]
 pub fn write_bool(out: &mut Vec<u8>, value: bool) {
     out.push(u8::from(value));
 }
 
 /// Writes a buffer, or null for `None`.
+#[inline]
 pub fn write_buffer(out: &mut Vec<u8>, value: Option<&[u8]>) {
     match value {
         None => write_i32(out, -1),
@@ -117,6 +127,7 @@ pub fn write_buffer(out: &mut Vec<u8>, value: Option<&[u8]>) {
     }
 }
 
+#[inline]
 pub fn write_string(out: &mut Vec<u8>, value: &str) {
     write_buffer(out, Some(value.as_bytes()));
 }

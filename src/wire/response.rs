@@ -12,6 +12,7 @@ pub use crate::framing::{end_frame, multi_end, multi_header};
 
 /// Starts a response frame and returns its offset. Append the record, then pass the offset to [`end_frame`].
 #[must_use]
+#[inline]
 pub fn begin_reply(out: &mut Vec<u8>, xid: i32, zxid: Zxid, err: Code) -> usize {
     let mark = out.len();
     let mut head = [0u8; 20];

@@ -1,4 +1,4 @@
-//! Date formatting for Java-compatible output and version strings. `build.rs` includes this file too.
+//! Date formatting for Java-compatible output and version strings.
 //!
 //! All dates are UTC, so the output does not depend on the machine's time zone.
 
