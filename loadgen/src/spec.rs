@@ -344,9 +344,6 @@ impl WorkloadSpec {
         }
         match self.recipe {
             Recipe::Mix => self.validate_mix(),
-            Recipe::Lock if self.outstanding > 1 => {
-                Err("lock: outstanding must be 1, because a connection waits for one lock at a time".into())
-            }
             Recipe::Registry | Recipe::Feed if self.keys < self.connections => {
                 Err(format!("{} keys for {} connections: every connection needs at least one key", self.keys, self.connections))
             }

@@ -33,11 +33,16 @@ pub enum LockStep {
     Delete,
 }
 
-/// A connection's attempt to acquire a lock. Each connection has at most one.
+/// The context of a request: its step, and the slot of its claim.
+type ClaimStep = (LockStep, usize);
+
+/// An attempt to acquire a lock. A connection may have several, like threads that share a session.
 #[derive(Clone, Copy)]
 struct Claim {
+    /// Position among the connection's claims.
+    slot: usize,
     lock: u32,
-    /// Sequence number of this connection's node.
+    /// Sequence number of this claim's node.
     counter: u32,
     timing: OpTiming,
     /// Sequence number of the predecessor whose deletion is awaited.
@@ -49,7 +54,7 @@ pub struct Lock {
     paths: NodePaths,
     numbers: Range<u32>,
     holders: Holders,
-    claims: Vec<Option<Claim>>,
+    claims: Vec<Vec<Option<Claim>>>,
     rng: XorShiftRng,
     path: String,
 }
@@ -57,7 +62,7 @@ pub struct Lock {
 impl Lock {
     pub fn new(paths: NodePaths, numbers: Range<u32>, holders: Holders, seed: u64) -> Lock {
         let rng = XorShiftRng::new(seed ^ u64::from(numbers.start) << 32);
-        Lock { paths, claims: vec![None; numbers.len()], numbers, holders, rng, path: String::new() }
+        Lock { paths, claims: vec![Vec::new(); numbers.len()], numbers, holders, rng, path: String::new() }
     }
 
     fn write_node(&mut self, lock: u32, counter: u32) {
@@ -65,13 +70,13 @@ impl Lock {
         self.path += &format!("{NAME}{counter:010}");
     }
 
-    fn list(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, claim: Claim) {
+    fn list(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) {
         self.paths.line(&mut self.path, claim.lock);
-        handle.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, LockStep::List, claim.timing);
+        handle.send(&Request::GetChildren { path: self.path.as_str().into(), watch: false }, (LockStep::List, claim.slot), claim.timing);
     }
 
     /// Handles the child list: takes the lock, or watches the predecessor.
-    fn on_list(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
+    fn on_list(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim, body: &[u8]) -> Result<(), Violation> {
         let numbers = sequence_numbers(body).map_err(|_| Violation::new(ViolationKind::Malformed, "lock: malformed child list"))?;
         if !numbers.contains(&claim.counter) {
             let text = format!("lock {}: this connection's node {} is missing from the child list", claim.lock, claim.counter);
@@ -81,20 +86,20 @@ impl Lock {
             None => self.hold(handle, claim),
             Some(&before) => {
                 self.write_node(claim.lock, before);
-                self.claims[handle.index] = Some(Claim { watched: Some(before), ..claim });
-                handle.send(&Request::Exists { path: self.path.as_str().into(), watch: true }, LockStep::Watch, claim.timing);
+                self.claims[handle.index][claim.slot] = Some(Claim { watched: Some(before), ..claim });
+                handle.send(&Request::Exists { path: self.path.as_str().into(), watch: true }, (LockStep::Watch, claim.slot), claim.timing);
                 Ok(())
             }
         }
     }
 
     /// Takes the lock, checks that it had no other holder, and sends the read.
-    fn hold(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, claim: Claim) -> Result<(), Violation> {
+    fn hold(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + handle.index as u32 + 1;
         let other = self.holders[claim.lock as usize].swap(me, Ordering::SeqCst);
         handle.meter.done(Op::Acquire, handle.server, claim.timing, handle.now_ns);
         self.paths.line(&mut self.path, claim.lock);
-        handle.send(&Request::Exists { path: self.path.as_str().into(), watch: false }, LockStep::Work, claim.timing);
+        handle.send(&Request::Exists { path: self.path.as_str().into(), watch: false }, (LockStep::Work, claim.slot), claim.timing);
         match other {
             0 => Ok(()),
             other => Err(two_holders(claim.lock, other, me)),
@@ -102,18 +107,18 @@ impl Lock {
     }
 
     /// Releases the lock, and checks that this connection still held it.
-    fn release(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, claim: Claim) -> Result<(), Violation> {
+    fn release(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, claim: Claim) -> Result<(), Violation> {
         let me = self.numbers.start + handle.index as u32 + 1;
         let holder = self.holders[claim.lock as usize].swap(0, Ordering::SeqCst);
         self.write_node(claim.lock, claim.counter);
         let timing = OpTiming { due_ns: handle.now_ns, begun_ns: handle.now_ns };
-        handle.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, LockStep::Delete, timing);
+        handle.send(&Request::Delete { path: self.path.as_str().into(), version: -1 }, (LockStep::Delete, claim.slot), timing);
         if holder == me { Ok(()) } else { Err(two_holders(claim.lock, holder, me)) }
     }
 
-    fn step(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, reply: &Reply<'_, LockStep>) -> Result<(), Violation> {
-        let claim = self.claims[handle.index].expect("a reply belongs to a claim");
-        match (reply.context, reply.err) {
+    fn step(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, reply: &Reply<'_, ClaimStep>) -> Result<(), Violation> {
+        let claim = self.claims[handle.index][reply.context.1].expect("a reply belongs to a claim");
+        match (reply.context.0, reply.err) {
             (LockStep::Create, Code::OK) => {
                 let path = JuteReader::new(reply.body)
                     .required()
@@ -123,7 +128,7 @@ impl Lock {
                     return Err(Violation::new(ViolationKind::Path, format!("lock: created {path:?}, expected {NAME} and ten digits")));
                 };
                 let claim = Claim { counter, ..claim };
-                self.claims[handle.index] = Some(claim);
+                self.claims[handle.index][claim.slot] = Some(claim);
                 self.list(handle, claim);
                 Ok(())
             }
@@ -134,12 +139,12 @@ impl Lock {
             // The predecessor is already gone. The watch now waits for its creation and never fires.
             (LockStep::Watch, Code::NO_NODE) => {
                 let claim = Claim { watched: None, ..claim };
-                self.claims[handle.index] = Some(claim);
+                self.claims[handle.index][claim.slot] = Some(claim);
                 self.list(handle, claim);
                 Ok(())
             }
             (LockStep::Delete, Code::OK) => {
-                self.claims[handle.index] = None;
+                self.claims[handle.index][reply.context.1] = None;
                 handle.done(Op::Release, reply.timing);
                 Ok(())
             }
@@ -154,41 +159,49 @@ fn two_holders(lock: u32, one: u32, two: u32) -> Violation {
 }
 
 impl Workload for Lock {
-    type Sent = LockStep;
+    type Sent = ClaimStep;
 
-    fn issue(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, timing: OpTiming) -> bool {
+    fn issue(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, timing: OpTiming) -> bool {
         let lock = self.rng.below(self.holders.len() as u32);
-        assert!(self.claims[handle.index].is_none(), "one claim at a time");
-        self.claims[handle.index] = Some(Claim { lock, counter: 0, timing, watched: None });
+        let claims = &mut self.claims[handle.index];
+        let slot = claims.iter().position(Option::is_none).unwrap_or(claims.len());
+        claims.resize(claims.len().max(slot + 1), None);
+        claims[slot] = Some(Claim { slot, lock, counter: 0, timing, watched: None });
         self.paths.line(&mut self.path, lock);
         self.path += NAME;
         let path = self.path.as_str().into();
         let create = CreateRequest { path, data: Some(&[]), acl: OPEN_ACL, mode: CreateMode::EphemeralSequential };
-        handle.send(&Request::Create(create), LockStep::Create, timing);
+        handle.send(&Request::Create(create), (LockStep::Create, slot), timing);
         true
     }
 
-    fn reply(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, reply: &Reply<'_, LockStep>) {
+    fn reply(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, reply: &Reply<'_, ClaimStep>) {
         if let Err(violation) = self.step(handle, reply) {
             // Any other violation abandons the claim; its node is deleted with the session.
             if violation.kind == ViolationKind::Exclusion {
                 handle.meter.violation(violation);
             } else {
-                self.claims[handle.index] = None;
+                self.claims[handle.index][reply.context.1] = None;
                 handle.failed(violation);
             }
         }
     }
 
-    fn event(&mut self, handle: &mut ConnectionHandle<'_, LockStep>, event: &WatchEvent<'_>) {
-        let counter = event.path.rsplit_once(NAME).and_then(|(_, digits)| digits.parse::<u32>().ok());
-        match self.claims[handle.index] {
-            Some(claim) if claim.watched.is_some() && claim.watched == counter => {
+    fn event(&mut self, handle: &mut ConnectionHandle<'_, ClaimStep>, event: &WatchEvent<'_>) {
+        let (lock, digits) = event.path.rsplit_once(NAME).unwrap_or_default();
+        let counter = digits.parse().ok();
+        let mut waiting = self.claims[handle.index].iter().flatten().copied().filter(|claim| counter.is_some() && claim.watched == counter);
+        let has_path = |claim: &Claim| {
+            self.paths.line(&mut self.path, claim.lock);
+            self.path == lock
+        };
+        match waiting.find(has_path) {
+            Some(claim) => {
                 let claim = Claim { watched: None, ..claim };
-                self.claims[handle.index] = Some(claim);
+                self.claims[handle.index][claim.slot] = Some(claim);
                 self.list(handle, claim);
             }
-            _ => {
+            None => {
                 let text = format!("lock: unexpected event for {}", event.path);
                 handle.meter.violation(Violation::new(ViolationKind::DuplicateEvent, text));
             }
@@ -221,7 +234,7 @@ mod tests {
 
     const SPAN: OpTiming = OpTiming { due_ns: 0, begun_ns: 0 };
 
-    fn session() -> Session<LockStep> {
+    fn session() -> Session<ClaimStep> {
         let (mut session, mut bytes) = (Session::new(9000, 0), Vec::new());
         response::connect(&mut bytes, 6000, 77, &[1; 16], Some(false));
         session.receive(&bytes, |_, _| {}).unwrap();
@@ -257,7 +270,7 @@ mod tests {
                 meter: &mut meter,
                 running: &mut running[index],
             };
-            lock.reply(handle, &Reply { context: *context, timing: SPAN, err: *err, body });
+            lock.reply(handle, &Reply { context: (*context, 0), timing: SPAN, err: *err, body });
         }
         (meter.tally.misses.keys().copied().collect(), running[0] + running[1])
     }
