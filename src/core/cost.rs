@@ -53,7 +53,11 @@ pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
 /// Returns an upper bound on the cost of a write. `bytes`: the size of its record.
 pub fn of_write(state: &TreeView, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
     let steps = match request {
-        Request::Multi(ops) => ops.iter().map(|op| WRITE + change_cost(state, session, &op)).sum(),
+        Request::Multi(ops) => {
+            let (count, levels) = ops.node_writes().fold((0, 0), |(count, levels), op| (count + 1, levels + path::count_slashes(op.path)));
+            let of_others = || ops.iter().map(|op| change_cost(state, session, &op)).sum();
+            ops.count as u64 * WRITE + if count == ops.count { levels as u64 * LEVEL } else { of_others() }
+        }
         other => change_cost(state, session, other),
     };
     WRITE + bytes as u64 * BYTE_WRITTEN + steps

@@ -394,7 +394,7 @@ impl ZkLearners {
     ) {
         let Some(link) = self.links.get_mut(&id) else { return };
         let sequence = link.next_sequence;
-        link.next_sequence = (sequence + 1) % Origin::NUMBERS;
+        link.next_sequence = (sequence + 1) % Origin::REQUEST_NUMBERS;
         link.waiting.push_back((sequence, wanted));
         ToSequencer::Submit(SubmitRequest { conn: id, sequence, route: self.leader_generation, opcode, session, local, ids, body })
             .encode(&mut self.submits);

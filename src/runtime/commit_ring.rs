@@ -231,4 +231,25 @@ mod tests {
             threads.into_iter().for_each(|t| t.join().unwrap());
         });
     }
+
+    /// A shard sets a bit of its watch filter and goes to sleep while the pipeline publishes a batch that fires the watch.
+    #[cfg(feature = "loom")]
+    #[test]
+    fn loom_a_watch_set_during_a_commit_is_not_slept_through() {
+        loom::model(|| {
+            let (mut producer, readers) = commit_ring::<u64>(1, 1);
+            let (sleep, filter) = (Arc::new(crate::mesh::SleepFlag::default()), Arc::new(AtomicU64::new(0)));
+            let shard = loom::thread::spawn({
+                let (sleep, filter) = (sleep.clone(), filter.clone());
+                move || {
+                    filter.store(1, Ordering::Relaxed);
+                    sleep.announce();
+                    readers[0].has_pending()
+                }
+            });
+            producer.publish(Arc::new(0)).unwrap();
+            let is_woken = sleep.is_announced() && filter.load(Ordering::Relaxed) == 1 && sleep.claim();
+            assert!(shard.join().unwrap() || is_woken);
+        });
+    }
 }

@@ -30,6 +30,7 @@ use falconer_core::shard::{CreditPool, LongReply, NodeWatcher, ShardStats, Watch
 use falconer_core::timing::LatencyHistogram;
 use falconer_core::timing::Log;
 use falconer_core::tree::{TreeDamage, TreeView};
+use falconer_core::watch::WatchFilter;
 use falconer_core::watch::WatchTableCursor;
 use falconer_core::zookeeper::election::ReportedLeader;
 use falconer_wire::members::Members;
@@ -187,8 +188,10 @@ pub const TAKE: [u8; 4] = *b"\0tak";
 pub struct CoreHandle {
     pub sleep: SleepFlag,
     pub waker: Arc<Waker>,
-    /// True while the core has any watches.
-    pub watching: AtomicBool,
+    /// True while every commit must wake the core.
+    pub awaits_any_commit: AtomicBool,
+    /// Set when the core's shard starts.
+    pub watches: OnceLock<Arc<WatchFilter>>,
     /// Time of the last loop iteration; 0 before the loop runs.
     last_iteration_ms: AtomicU64,
     ring: OnceLock<RawFd>,
@@ -200,7 +203,8 @@ impl CoreHandle {
         Ok(CoreHandle {
             sleep: SleepFlag::default(),
             waker: Arc::new(Waker::new()?),
-            watching: AtomicBool::new(false),
+            awaits_any_commit: AtomicBool::new(false),
+            watches: OnceLock::new(),
             last_iteration_ms: AtomicU64::new(0),
             ring: OnceLock::new(),
             mailbox: Mutex::default(),

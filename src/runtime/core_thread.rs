@@ -10,7 +10,7 @@ use crate::core_loop::CoreLoop;
 use crate::lifecycle::{AbortOnPanic, LifecycleEvent, StartError};
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::os::sys::hash_seed;
+use crate::os::sys::server_hash_seed;
 use crate::pipeline::{PipelineChannels, PipelineDriver};
 use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadProgress;
@@ -152,7 +152,8 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     let keeper = server.extra.keeper.profile(&config);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
         let report = |bytes| progress.set_done(bytes);
-        let (hash_seed, snapshot_zxid) = (hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
+        let (hash_seed, snapshot_zxid) =
+            (server_hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
         let state = match preload.and_then(|begun| begun.finish(recovered.snapshot)) {
             Some(state) => state,
             None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report)

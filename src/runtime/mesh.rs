@@ -32,7 +32,7 @@ const PEEK_PREFETCH_BYTES: u64 = 8 << 10;
 // ---- sleeping
 
 /// A core's sleep flag. The consumer calls `announce`, checks its queues once more and only then waits; the producer publishes and then
-/// calls `claim`. Every access is a swap, so accesses are totally ordered: either the consumer sees the published data, or the producer
+/// calls `claim`. Every access also writes, so accesses are totally ordered: either the consumer sees the published data, or the producer
 /// sees the announcement.
 pub struct SleepFlag(Padded<AtomicU32>);
 
@@ -51,6 +51,12 @@ impl SleepFlag {
     /// Records that the consumer is awake.
     pub fn awake(&self) {
         self.0.0.swap(0, Ordering::AcqRel);
+    }
+
+    /// Called by a producer that has published something which the consumer may not need. If this returns false, the consumer sees the data
+    /// before it sleeps. Otherwise the producer sees all that the consumer wrote before its announcement, and can decide whether to `claim`.
+    pub(crate) fn is_announced(&self) -> bool {
+        self.0.0.fetch_or(0, Ordering::AcqRel) == 1
     }
 
     /// Called by the producer after publishing. Returns true if the consumer is asleep and this producer must wake it.

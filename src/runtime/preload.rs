@@ -6,7 +6,7 @@
 
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
-use crate::os::sys::hash_seed;
+use crate::os::sys::server_hash_seed;
 use crate::os::{memory, sys};
 use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::{RecoveredLog, SnapshotVerdict, named_snapshot};
@@ -86,7 +86,7 @@ fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_
         };
         snapshot::read(disk, &pointer.file_name(), cluster, hand_on, progress)
     };
-    let mut loader = SnapshotLoader::with_seed(true, hash_seed());
+    let mut loader = SnapshotLoader::with_seed(true, server_hash_seed());
     let found = std::thread::scope(|scope| {
         let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read).ok()?;
         for chunk in chunks {

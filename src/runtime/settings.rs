@@ -4,7 +4,7 @@ use crate::admin::fourletter;
 use crate::config::{Config, EnsembleConfig};
 use crate::control::ServerShared;
 use crate::os::sys;
-use crate::os::sys::hash_seed;
+use crate::os::sys::server_hash_seed;
 use crate::resources::ResourcePlan;
 use falconer_core::acl::AuthConfig;
 use falconer_core::acl::schemes::AuthSchemes;
@@ -119,7 +119,7 @@ pub(crate) fn sequencer_config(
             extended_types_enabled: config.features.extended_types,
             enforce_quota: config.features.enforce_quota,
             lists_members: config.ensemble.is_some(),
-            hash_key: hash_seed(),
+            hash_key: server_hash_seed(),
         },
         zookeeper_passwords: config.session.zookeeper_passwords,
         local: LocalSessionConfig {

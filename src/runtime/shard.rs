@@ -77,6 +77,7 @@ pub struct ShardDriver {
 impl ShardDriver {
     /// `tick_ms` is the interval for reporting session activity. `limited` is true if the number of requests in flight is limited.
     pub fn new(channels: ShardChannels, machine: Shard, tick_ms: u64, limited: bool) -> ShardDriver {
+        channels.server.cores[channels.core].watches.get_or_init(|| machine.watches().filter().clone());
         ShardDriver {
             channels,
             machine,
@@ -384,9 +385,9 @@ impl ShardDriver {
             self.draining_since_ms = None;
             self.channels.server.post_pipeline(PipelineMessage::Answered);
         }
-        let watching = !self.machine.watches().is_empty();
-        if watching != self.own_core().watching.load(Ordering::Relaxed) {
-            self.own_core().watching.store(watching, Ordering::Relaxed);
+        let awaits_any_commit = self.machine.awaits_any_commit();
+        if awaits_any_commit != self.own_core().awaits_any_commit.load(Ordering::Relaxed) {
+            self.own_core().awaits_any_commit.store(awaits_any_commit, Ordering::Relaxed);
         }
     }
 

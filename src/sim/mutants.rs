@@ -46,6 +46,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("ReplacedSegmentsComeBack", "recovery accepts segments of a replaced log"),
     ("StrayHeaderLooksTorn", "recovery takes a misdirected segment header for a torn write"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),
+    ("ChildWatchersSleep", "a commit does not wake a shard for its child watches"),
     ("DeletionsUnwatched", "no event for a deletion"),
     ("RepliesOvertakeEvents", "a response overtakes events in the backlog"),
     ("RequestsPassTheirSession", "requests pass a deferred large transaction of their own session"),

@@ -2,6 +2,7 @@
 //! External effects are emitted as [`ProcessEffect`]. It accesses the disk only to start and to load snapshots.
 
 use crate::archive::SimArchive;
+use crate::checker::violated;
 use crate::links::SimPeerLinks;
 use crate::model::access::{self, SUPER};
 use falconer_core::acl::AuthConfig;
@@ -9,6 +10,7 @@ use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveRead, FeedConfig, FeedHub};
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::{FromSequencer, next_record};
+use falconer_core::handoff::wake::BatchProbes;
 use falconer_core::integrity::IntegrityConfig;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
@@ -143,6 +145,8 @@ pub struct SimShard {
     pub replica: Shard,
     /// Number of batches of `published` that this shard has applied.
     applied: usize,
+    /// Number of further batches for which the pipeline has not woken it.
+    slept_through: usize,
     responses: VecDeque<FromSequencer>,
     orders: VecDeque<CoreControl>,
     /// Answered in the next loop iteration, after the batches committed by then.
@@ -253,6 +257,7 @@ impl SimProcess {
         let shard = |k| SimShard {
             replica: Shard::new(ShardConfig { shard: k as u16, ..replica.clone() }, tree.view().clone()),
             applied: 0,
+            slept_through: 0,
             responses: VecDeque::new(),
             orders: VecDeque::new(),
             long_read: None,
@@ -340,10 +345,17 @@ impl SimProcess {
         let shard = &mut self.shards[k];
         shard.replica.begin_turn(now_ms * 1000);
         while let Some(message) = shard.responses.pop_front() {
+            // The response may release a read that sets a watch.
+            shard.slept_through = 0;
             shard.replica.down(message);
         }
         while let Some(committed) = self.published.get(shard.applied) {
+            let events = (shard.slept_through > 0).then(|| shard.replica.stats().events);
             shard.replica.apply(committed);
+            if events.is_some_and(|events| events != shard.replica.stats().events) {
+                violated("W8", format_args!("shard {k} was not woken for the watch events of {}", committed.view().applied()));
+            }
+            shard.slept_through = shard.slept_through.saturating_sub(1);
             shard.applied += 1;
             applied(shard.replica.state());
         }
@@ -512,6 +524,11 @@ impl SimProcess {
                     if self.published.len() - slowest >= self.ring_slots {
                         return;
                     }
+                    let mut probes = BatchProbes::new(committed);
+                    for shard in &mut self.shards {
+                        let is_asleep = shard.applied + shard.slept_through == self.published.len() && shard.has_only_watches();
+                        shard.slept_through += usize::from(is_asleep && !probes.may_fire(shard.replica.watches().filter()));
+                    }
                     self.published.push(committed.clone());
                 }
             }
@@ -521,6 +538,11 @@ impl SimProcess {
 }
 
 impl SimShard {
+    /// Whether nothing but a watch can make a batch matter to this shard.
+    fn has_only_watches(&self) -> bool {
+        !self.replica.has_event_backlog() && !self.replica.awaits_any_commit() && self.replica.conns().all(|conn| conn.pending.is_empty())
+    }
+
     /// Moves the shard's submitted requests into the ring, record by record.
     fn submit(&mut self, ring: &mut VecDeque<Vec<u8>>) {
         let submits = std::mem::take(self.replica.submits());

@@ -6,6 +6,8 @@
 pub mod extension;
 #[doc(hidden)]
 pub mod keeper;
+#[doc(hidden)]
+pub mod scan;
 
 use crate::create_mode::CreateMode;
 use crate::framing::{end_frame, multi_end, multi_header};
@@ -13,6 +15,7 @@ use crate::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, wr
 use crate::limits::{BULK_NODES_MAX, MULTI_OPS_MAX};
 use crate::txn::AclRef;
 use extension::ExtensionRequest;
+use scan::NodeWrite;
 use std::borrow::Cow;
 
 /// ZooKeeper's `ZooDefs.OpCode`.
@@ -82,9 +85,11 @@ pub mod opcode {
 }
 
 /// Returns the unvalidated path of a common request without decoding the rest. It is only a prefetch hint.
+#[inline]
 pub fn leading_path(op: i32, body: &[u8]) -> Option<&[u8]> {
     use opcode::*;
-    matches!(op, GET_DATA | EXISTS | CREATE | CREATE2 | SET_DATA | DELETE).then(|| JuteReader::new(body).buffer().ok()?)?
+    matches!(op, GET_DATA | EXISTS | GET_CHILDREN | GET_CHILDREN2 | CREATE | CREATE2 | SET_DATA | DELETE)
+        .then(|| JuteReader::new(body).buffer().ok()?)?
 }
 
 /// The reason why a request cannot be decoded.
@@ -345,6 +350,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the request's path, if it has exactly one.
+    #[inline]
     pub fn path(&self) -> Option<&str> {
         Some(match self {
             Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
@@ -447,6 +453,7 @@ fn is_keeper_read(op: i32) -> bool {
 }
 
 impl<'a> CreateRequest<'a> {
+    #[inline(always)]
     pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<CreateRequest<'a>, Malformed> {
         Ok(CreateRequest { path: r.required()?, data: r.buffer()?, acl: AclList::read(r)?, mode: r.i32()?.into() })
     }
@@ -561,7 +568,12 @@ pub struct AclList<'a> {
 pub const OPEN_ACL: AclList<'static> = AclList { raw: b"\0\0\0\x01\0\0\0\x1f\0\0\0\x05world\0\0\0\x06anyone" };
 
 impl<'a> AclList<'a> {
+    #[inline]
     pub(crate) fn read(r: &mut JuteReader<'a>) -> Result<AclList<'a>, Malformed> {
+        if let Some(rest) = r.rest().strip_prefix(OPEN_ACL.raw) {
+            *r = JuteReader::new(rest);
+            return Ok(OPEN_ACL);
+        }
         let start = *r;
         for _ in 0..r.vector(12)?.unwrap_or(0) {
             r.i32()?;
@@ -577,6 +589,7 @@ impl<'a> AclList<'a> {
     }
 
     /// Returns whether the encoding is identical to [`OPEN_ACL`], which nearly every client sends.
+    #[inline]
     pub fn is_open(&self) -> bool {
         self.raw == OPEN_ACL.raw
     }
@@ -678,7 +691,14 @@ impl<'a> MultiOps<'a> {
     fn read(r: &mut JuteReader<'a>, allowed: fn(i32) -> bool, ops_max: usize) -> Result<MultiOps<'a>, Malformed> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);
-        while let Some(op) = MultiOps::read_op(r)? {
+        loop {
+            while let Some(op) = NodeWrite::skip_in_multi(r) {
+                count += 1;
+                if !allowed(op.opcode) || count > ops_max {
+                    return Err(Malformed);
+                }
+            }
+            let Some(op) = MultiOps::read_op(r)? else { break };
             removes_subtree |= matches!(op, Request::Extension(ExtensionRequest::RemoveRecursive { .. }));
             count += 1;
             if !allowed(op.opcode()) || count > ops_max || !mode_is_known(&op) {

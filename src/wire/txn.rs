@@ -29,7 +29,15 @@ impl Origin {
     /// A `sequence` value that matches no request: the transaction affects the connection, but no request waits for it.
     pub const NO_REQUEST: u32 = u32::MAX;
 
-    /// Sequence numbers wrap to 0 after this many requests.
+    /// Flag beside [`Origin::BEHIND_READS`]: none of those reads follows the connection's previous submitted request. Like the number, it
+    /// has a meaning only to the process that has set it.
+    #[doc(hidden)]
+    pub const FOLLOWS_SUBMIT: u32 = 1 << 30;
+
+    /// Sequence numbers wrap to 0 after this many requests. This is also the mask for the number in `sequence`.
+    #[doc(hidden)]
+    pub const REQUEST_NUMBERS: u32 = Origin::FOLLOWS_SUBMIT - 1;
+    /// An upper bound of `sequence` without [`Origin::BEHIND_READS`].
     pub const NUMBERS: u32 = Origin::NO_REQUEST & !Origin::BEHIND_READS;
 
     /// Returns whether both requests arrived on the same connection.
@@ -50,7 +58,18 @@ pub struct Txn<'a> {
     pub op: Op<'a>,
 }
 
-impl ArchivedTxn<'_> {
+impl<'a> ArchivedTxn<'a> {
+    /// Returns the changes of a successful write. Other transactions have none.
+    #[doc(hidden)]
+    #[inline]
+    pub fn changes(&self) -> &[ArchivedChange<'a>] {
+        match &self.op {
+            ArchivedOp::Change(change) => std::slice::from_ref(change),
+            ArchivedOp::Multi(changes) => changes,
+            _ => &[],
+        }
+    }
+
     /// Returns the transaction's time. The record that begins an epoch has none.
     #[doc(hidden)]
     pub fn known_time_ms(&self) -> Option<i64> {

@@ -6,7 +6,7 @@
 use super::batch::{AclIndex, ChangeBatch, NodeState};
 use crate::tree::owner::NodeOwner;
 use crate::tree::replacement::PARTS;
-use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, NodeRef, OpResult, TreeState, TreeView, path};
+use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState, TreeView, TxnPrefetcher, path};
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::FeedChangeKind;
 use falconer_wire::record::{Acl, Stat};
@@ -98,10 +98,10 @@ impl ChangeRecorder {
     /// Applies a batch that no shard needs, and returns its changes.
     pub(super) fn apply_batch(tree: &mut TreeState, batch: &Batch, copy_bytes_max: usize) -> ChangeBatch {
         let (mut recorder, mut applied) = (ChangeRecorder::new(tree, batch, copy_bytes_max), ApplyOutput::default());
-        let mut ahead = TreeState::ahead(batch.txns());
+        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| txn.changes()));
         for txn in batch.txns() {
-            ahead.step(tree);
-            recorder.apply(tree, txn, &mut applied);
+            let paths = ahead.step(tree);
+            recorder.apply(tree, txn, paths, &mut applied);
         }
         tree.settle();
         recorder.finish()
@@ -109,7 +109,13 @@ impl ChangeRecorder {
 
     /// Applies the next transaction of the batch and records its changes. Fills `applied` with both results and paths. The caller must
     /// publish or settle the tree after the last one.
-    pub fn apply<'t>(&mut self, tree: &mut TreeState, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>) {
+    pub fn apply<'t>(
+        &mut self,
+        tree: &mut TreeState,
+        txn: &'t ArchivedTxn<'t>,
+        paths: &mut [ChangePath<'t>],
+        applied: &mut ApplyOutput<'t>,
+    ) {
         const OPTIONS: ApplyOptions = ApplyOptions { results: true, paths: true };
         // The most common writes change one node, whose previous value can go directly into the record.
         let (write, kind) = match &txn.op {
@@ -120,11 +126,11 @@ impl ChangeRecorder {
             }
             _ => {
                 self.before_txn(tree, txn);
-                tree.apply_unsettled(txn, applied, OPTIONS);
+                tree.apply_unsettled(txn, paths, applied, OPTIONS);
                 return self.after_txn(tree, txn, applied);
             }
         };
-        tree.apply_unsettled(txn, applied, OPTIONS);
+        tree.apply_unsettled(txn, paths, applied, OPTIONS);
         debug_assert!(applied.changes.len() <= 1, "a create or setData changes one node");
         let Some(change) = applied.changes.first().filter(|change| is_reported(&change.path)) else { return self.batch.discard_previous() };
         let acls = (self.index_of(tree, change.acl), self.index_of(tree, change.parent_acl));
@@ -152,7 +158,7 @@ impl ChangeRecorder {
         self.saved.nodes.clear();
         self.saved.paths.clear();
         self.saved.data.clear();
-        for change in changes_of(txn) {
+        for change in txn.changes() {
             match change {
                 ArchivedChange::SetData { path, .. } | ArchivedChange::Delete { path, .. } => self.save(tree, path, false),
                 ArchivedChange::SetAcl { path, .. } => self.save(tree, path, true),
@@ -180,8 +186,8 @@ impl ChangeRecorder {
         let saved = std::mem::take(&mut self.saved);
         let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
         // A multi may change a node again, so the tree does not show the result of each change.
-        let mut written = changes_of(txn).iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
-        let (is_multi, mut rewritten) = (changes_of(txn).len() > 1, BTreeMap::<&str, NodeState<'_>>::new());
+        let mut written = txn.changes().iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
+        let (is_multi, mut rewritten) = (txn.changes().len() > 1, BTreeMap::<&str, NodeState<'_>>::new());
         // A saved Stat does not count the children that the same multi has created.
         let mut restricted_parents = BTreeSet::new();
         for change in &applied.changes {
@@ -254,14 +260,6 @@ impl ChangeRecorder {
 #[inline]
 fn is_reported(path: &str) -> bool {
     !path::is_within(path, PARTS)
-}
-
-fn changes_of<'a, 't>(txn: &'a ArchivedTxn<'t>) -> &'a [ArchivedChange<'t>] {
-    match &txn.op {
-        ArchivedOp::Change(change) => std::slice::from_ref(change),
-        ArchivedOp::Multi(changes) => changes.as_slice(),
-        _ => &[],
-    }
 }
 
 /// Returns the node immediately after a successful create or setData.

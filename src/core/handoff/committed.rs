@@ -7,12 +7,12 @@
 //! batch carries a compacted view of the unchanged tree.
 
 use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
-use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView};
+use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView, TxnPrefetcher};
 use falconer_wire::batch::Batch;
 use falconer_wire::prefetch;
 use falconer_wire::record::Acl;
 use falconer_wire::text;
-use falconer_wire::txn::{ArchivedOp, ArchivedTxn, Origin};
+use falconer_wire::txn::{ArchivedOp, ArchivedOrigin, ArchivedTxn, Origin};
 use falconer_wire::zxid::Zxid;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -78,7 +78,7 @@ struct StoredTxnOutcome {
 /// A change of one node. An ACL is `None` if it is open to everyone.
 pub struct CommittedChange {
     pub kind: ChangeKind,
-    path: ChangePath,
+    path: StoredPath,
     /// The node's ACL, even if the node was deleted.
     pub acl: Option<Arc<[Acl]>>,
     /// The parent's ACL; for the root, its own.
@@ -86,7 +86,7 @@ pub struct CommittedChange {
 }
 
 /// The location of a path. Most are a byte range of the batch.
-enum ChangePath {
+enum StoredPath {
     InBatch(Range<usize>),
     Owned(Box<str>),
 }
@@ -97,12 +97,19 @@ impl CommittedChange {
         let path = match changed.path {
             Cow::Borrowed(path) => {
                 let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
-                ChangePath::InBatch(start..start + path.len())
+                StoredPath::InBatch(start..start + path.len())
             }
-            Cow::Owned(path) => ChangePath::Owned(path.into()),
+            Cow::Owned(path) => StoredPath::Owned(path.into()),
         };
         CommittedChange { kind: changed.kind, path, acl: state.closed_acl(changed.acl), parent_acl: state.closed_acl(changed.parent_acl) }
     }
+}
+
+/// Returns whether two requests to this process are adjacent on one connection, so that no read needs the tree between them.
+fn follows_directly(previous: &ArchivedOrigin, next: &ArchivedOrigin) -> bool {
+    let expected = ((previous.sequence.to_native() & Origin::REQUEST_NUMBERS) + 1) | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT;
+    let is_request = |origin: &ArchivedOrigin| origin.sequence != Origin::NO_REQUEST;
+    (previous.shard, previous.conn) == (next.shard, next.conn) && next.sequence == expected && is_request(previous) && is_request(next)
 }
 
 impl CommittedBatch {
@@ -114,11 +121,12 @@ impl CommittedBatch {
     /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
     pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: Option<&FeedHub>) -> CommittedBatch {
         let mut recorder = feed.filter(|feed| feed.is_recording()).map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
-        let count = batch.header().count as usize;
-        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut applied, mut ahead) = (ApplyOutput::default(), TreeState::ahead(batch.txns()));
+        let (count, total) = (batch.header().count as usize, batch.txns().map(|txn| txn.changes().len().max(1)).sum());
+        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(total), Vec::with_capacity(total));
+        let (mut applied, mut ahead) = (ApplyOutput::default(), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
+        let mut previous = None;
         for txn in batch.txns() {
-            ahead.step(state);
+            let paths = ahead.step(state);
             // The allocator returns memory that the shards have read.
             prefetch::tail(&steps);
             prefetch::tail(&results);
@@ -127,14 +135,15 @@ impl CommittedBatch {
             let mut before = None;
             // The sequence number of a mark has this flag too, so other writes pay nothing for finding marks.
             if txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0 {
-                before = own.then(|| state.publish());
+                before = (own && !previous.is_some_and(|previous| follows_directly(previous, &txn.origin))).then(|| state.publish());
                 feed.into_iter().filter(|_| is_mark(txn)).for_each(FeedHub::activate);
             }
+            previous = own.then_some(&txn.origin);
             // Every shard needs to know whether a replacement succeeded.
             let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
             match &mut recorder {
-                Some(recorder) => recorder.apply(state, txn, &mut applied),
-                None => state.apply_unsettled(txn, &mut applied, ApplyOptions { results: wants_results, paths: true }),
+                Some(recorder) => recorder.apply(state, txn, paths, &mut applied),
+                None => state.apply_unsettled(txn, paths, &mut applied, ApplyOptions { results: wants_results, paths: true }),
             }
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);
@@ -214,14 +223,19 @@ impl CommittedBatch {
         TxnOutcome { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
     }
 
+    /// Returns the changes of all transactions.
+    pub(super) fn changes(&self) -> &[CommittedChange] {
+        &self.changes
+    }
+
     /// Returns the path of a change in this batch.
     pub fn path<'a>(&'a self, change: &'a CommittedChange) -> &'a str {
         match &change.path {
-            ChangePath::InBatch(range) => {
+            StoredPath::InBatch(range) => {
                 let batch = self.batch.as_ref().expect("a change belongs to a batch");
                 text::of(&batch.bytes()[range.clone()]).expect("paths are UTF-8")
             }
-            ChangePath::Owned(path) => path,
+            StoredPath::Owned(path) => path,
         }
     }
 

@@ -205,8 +205,13 @@ impl<'a> SubmitRequest<'a> {
 
     /// Decodes a record from another server, without its length prefix. Returns `None` if no shard could have sent it.
     pub fn from_peer(record: &'a [u8]) -> Option<SubmitRequest<'a>> {
+        SubmitRequest::unvalidated(record).filter(SubmitRequest::is_valid)
+    }
+
+    /// Like [`SubmitRequest::from_peer`], but accepts any identities and body.
+    pub(crate) fn unvalidated(record: &'a [u8]) -> Option<SubmitRequest<'a>> {
         let (kind, fields) = record.split_first_chunk::<4>()?;
-        SubmitRequest::parse(u32::from_le_bytes(*kind), fields).filter(SubmitRequest::is_valid)
+        SubmitRequest::parse(u32::from_le_bytes(*kind), fields)
     }
 
     /// Returns whether the identities and the body are valid for the opcode.

@@ -2,3 +2,5 @@
 
 pub mod committed;
 pub mod message;
+#[doc(hidden)]
+pub mod wake;

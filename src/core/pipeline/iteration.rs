@@ -13,16 +13,16 @@ use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
 use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
 use crate::feed::FeedHub;
-use crate::handoff::message::ToSequencer;
+use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::integrity::{IntegrityConfig, is_digest_frame};
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::{self, Journal, LogWriteId};
 use crate::prepare::lookups::ShardLookups;
 use crate::sequencer::{PinPressure, Sequencer, SequencerEffect};
+use crate::zab::message::PeerMessage;
 use crate::zab::{self, RoleStatus};
 use falconer_wire::batch::Batch;
-use falconer_wire::request::leading_path;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -268,7 +268,11 @@ impl Pipeline {
     }
 
     fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
-        while let Some(event) = arrivals.next_news() {
+        for taken in 0.. {
+            let Some(event) = arrivals.next_news() else { return };
+            if taken % REQUESTS_PER_PREFETCH == 0 {
+                self.prefetch_forwarded(arrivals);
+            }
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
@@ -290,6 +294,18 @@ impl Pipeline {
                 }
             }
         }
+    }
+
+    /// Prefetches the nodes of the next writes that followers have forwarded.
+    fn prefetch_forwarded(&self, arrivals: &impl PipelineInputs) {
+        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.node.proposes()) else { return };
+        arrivals.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
+            if let Ok(PeerMessage::Forward { submit, .. }) = PeerMessage::decode(fields)
+                && let Some(submit) = SubmitRequest::unvalidated(submit)
+            {
+                prefetch.add_write(submit.opcode, submit.body);
+            }
+        });
     }
 
     /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
@@ -319,9 +335,8 @@ impl Pipeline {
             arrivals.peek(shard, count, |record| {
                 if let (None, record) = ShardLookups::split(record)
                     && let ToSequencer::Submit(submit) = ToSequencer::decode(record)
-                    && let Some(path) = leading_path(submit.opcode, submit.body)
                 {
-                    prefetch.add(path);
+                    prefetch.add_write(submit.opcode, submit.body);
                 }
             });
         }

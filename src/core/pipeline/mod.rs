@@ -133,6 +133,9 @@ pub trait PipelineInputs {
     fn next_receiving(&mut self) -> Option<u16> {
         None
     }
+    /// Passes the fields of the messages among the next `max` peer events to `see`. May skip messages.
+    #[doc(hidden)]
+    fn peek_messages(&self, _max: usize, _see: impl FnMut(&[u8])) {}
     /// Closes a link at once and discards its remaining events.
     fn refuse(&mut self, peer: u16, why: &'static str);
     /// Passes up to `max` of the next records of a shard's ring to `see` without consuming them. May skip records.

@@ -2,6 +2,7 @@
 //!
 //! A recursive removal needs exactly the permissions that the individual deletes would need.
 
+use super::lookups::ChangeLookups;
 use super::overlay::AclView;
 use super::quota::FreedQuota;
 use super::{PlannedChange, Preparer, RequestContext, parent_of};
@@ -26,7 +27,7 @@ impl Preparer {
             ExtensionRequest::CheckNotExists { path, version } => self.check_not_exists(context, path, *version),
             ExtensionRequest::CheckStat { path, version, stat } => self.check_stat(context, path, *version, stat),
             ExtensionRequest::CreateIfNotExists(create) => self.create_if_not_exists(context, create),
-            ExtensionRequest::TryRemove { path, version } => match self.delete(context, path, *version) {
+            ExtensionRequest::TryRemove { path, version } => match self.delete(context, &ChangeLookups::default(), path, *version) {
                 Err(Code::NO_NODE | Code::BAD_VERSION | Code::NOT_EMPTY) => Ok(PlannedChange::DeleteSkipped),
                 other => other,
             },
@@ -60,7 +61,7 @@ impl Preparer {
         if self.view(context, &create.path).is_some() {
             return Ok(PlannedChange::CreateSkipped { path: create.path.clone() });
         }
-        self.create(context, opcode::CREATE, create, -1)
+        self.create(context, &ChangeLookups::default(), opcode::CREATE, create, -1)
     }
 
     /// Returns NOTEMPTY if the subtree exceeds the request's or the server's limit. Clients then delete the nodes one by one.
@@ -70,7 +71,7 @@ impl Preparer {
         path: &Cow<'r, str>,
         nodes_max: u32,
     ) -> Result<PlannedChange<'r>, Code> {
-        let node = match self.deletable(context, path) {
+        let [_, (_, node)] = match self.deletable(context, &ChangeLookups::default(), path) {
             Err(Code::NO_NODE) => return Ok(PlannedChange::DeleteSkipped),
             node => node?,
         };

@@ -6,7 +6,8 @@
 //! Otherwise the sequencer ignores it.
 //!
 //! ```text
-//! kind u32 | state of the node u16, of its parent u16 | zxid of the view u64 | fields of each node that exists | the submit record
+//! record    kind u32 | bytes of the changes u32 | zxid of the view u64 | changes | the submit record
+//! change    state of the parent u8, its fields if it exists | state of the node u8, its fields if it exists
 //! ```
 //! The prefix never leaves the process: it is dropped when a request is queued or forwarded.
 
@@ -21,84 +22,111 @@ const HEADER_BYTES: usize = 16;
 const NODE_WORDS: usize = 9;
 type NodeFields = [u8; 8 * NODE_WORDS];
 
-const SKIPPED: u16 = 0;
-const ABSENT: u16 = 1;
-const FOUND: u16 = 2;
+const SKIPPED: u8 = 0;
+const ABSENT: u8 = 1;
+const FOUND: u8 = 2;
 
 /// The membership and the quota statistics below this node change without an entry in the overlay.
 const SYSTEM_PREFIX: &str = "/zookeeper";
 
-/// The results of a shard's lookups for one request. Each is `None` if it was skipped, and `Some(None)` if the node does not exist.
+/// A longer multi would take too much of the shard's loop iteration, and of its ring.
+const MULTI_OPS_MAX: usize = 64;
+
+/// The result of one lookup, as of the zxid of the shard's view.
 #[derive(Clone, Copy)]
+pub(super) struct NodeLookup<'a> {
+    pub as_of: Zxid,
+    /// `None` if the node does not exist.
+    fields: Option<&'a NodeFields>,
+}
+
+impl NodeLookup<'_> {
+    #[inline(always)]
+    pub fn node(&self) -> Option<NodeView> {
+        self.fields.map(decode_node)
+    }
+}
+
+/// The lookups for one change. A sequential node has the name that follows from this result for its parent.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ChangeLookups<'a> {
+    pub parent: Option<NodeLookup<'a>>,
+    pub node: Option<NodeLookup<'a>>,
+}
+
+/// The results of a shard's lookups for the changes of one request.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct ShardLookups<'a> {
     as_of: Zxid,
-    node: Option<Option<&'a NodeFields>>,
-    parent: Option<Option<&'a NodeFields>>,
+    changes: &'a [u8],
 }
 
 impl<'a> ShardLookups<'a> {
-    /// Looks up the nodes that validating a single change needs, and appends the prefix to `out`. Appends nothing for other requests.
+    /// Looks up the nodes that validating the request needs, and appends the prefix to `out`.
     pub fn encode(view: &TreeView, request: &Request<'_>, out: &mut Vec<u8>) {
-        let (path, needs_node, needs_parent) = match request {
-            Request::SetData { path, .. } | Request::SetAcl { path, .. } => (path, true, false),
-            Request::Delete { path, .. } => (path, true, true),
-            // The sequencer completes a sequential name.
-            Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
-                (&create.path, !create.mode.is_sequential(), true)
-            }
-            _ => return,
-        };
-        if path.starts_with(SYSTEM_PREFIX) {
-            return;
-        }
-        let wanted = [needs_node.then_some(&**path), if needs_parent { paths::parent(path) } else { None }];
-        let found = wanted.map(|path| path.map(|path| view.find(path)));
-        out.extend_from_slice(&WITH_LOOKUPS.to_le_bytes());
-        for result in found {
-            out.extend_from_slice(&result.map_or(SKIPPED, |node| node.map_or(ABSENT, |_| FOUND)).to_le_bytes());
-        }
+        let start = out.len();
+        out.extend_from_slice(&u64::from(WITH_LOOKUPS).to_le_bytes());
         out.extend_from_slice(&view.applied().0.to_le_bytes());
-        for node in found.into_iter().flatten().flatten() {
-            out.extend_from_slice(encode_node(&NodeView::of(node), node.acl_id()).as_flattened());
+        match request {
+            Request::Multi(ops) => ops.iter().take(MULTI_OPS_MAX).for_each(|op| encode_change(view, &op, out)),
+            change => encode_change(view, change, out),
         }
+        let bytes = (out.len() - start - HEADER_BYTES) as u32;
+        out[start + 4..start + 8].copy_from_slice(&bytes.to_le_bytes());
     }
 
     /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the prefix is malformed.
     #[inline]
     pub fn split(record: &'a [u8]) -> (Option<ShardLookups<'a>>, &'a [u8]) {
-        let Some((header, mut rest)) = record.split_first_chunk::<HEADER_BYTES>().filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes())
-        else {
+        let Some((header, rest)) = record.split_first_chunk::<HEADER_BYTES>().filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes()) else {
             return (None, record);
         };
-        let mut result = |at: usize| match u16::from_le_bytes([header[at], header[at + 1]]) {
-            SKIPPED => None,
-            ABSENT => Some(None),
+        let word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
+        let (changes, rest) = rest.split_at((word(0) >> 32) as usize);
+        (Some(ShardLookups { as_of: Zxid(word(1)), changes }), rest)
+    }
+
+    /// Takes the lookups of the request's next change.
+    #[inline(always)]
+    pub(super) fn next_change(&mut self) -> ChangeLookups<'a> {
+        ChangeLookups { parent: self.next_node(), node: self.next_node() }
+    }
+
+    #[inline(always)]
+    fn next_node(&mut self) -> Option<NodeLookup<'a>> {
+        let fields = match *self.changes.split_off_first()? {
+            SKIPPED => return None,
+            ABSENT => None,
             _ => {
                 let fields;
-                (fields, rest) = rest.split_first_chunk().expect("the prefix has the fields of each node that exists");
-                Some(Some(fields))
+                (fields, self.changes) = self.changes.split_first_chunk().expect("the prefix has the fields of each node that exists");
+                Some(fields)
             }
         };
-        let (node, parent) = (result(4), result(6));
-        let as_of = Zxid(u64::from_le_bytes(*header.last_chunk().expect("the header ends with the zxid")));
-        (Some(ShardLookups { as_of, node, parent }), rest)
+        Some(NodeLookup { as_of: self.as_of, fields })
     }
+}
 
-    /// Returns the zxid of the shard's view.
-    pub(super) fn as_of(&self) -> Zxid {
-        self.as_of
-    }
-
-    /// Returns the result for `path`, if the shard looked it up. `requested` is the path in the request.
-    #[inline]
-    pub(super) fn get(&self, requested: &str, path: &str) -> Option<Option<NodeView>> {
-        let result = match path {
-            _ if path == requested => self.node,
-            _ if self.parent.is_some() && paths::parent(requested) == Some(path) => self.parent,
-            _ => None,
-        };
-        result.map(|fields| fields.map(decode_node))
-    }
+fn encode_change(view: &TreeView, change: &Request<'_>, out: &mut Vec<u8>) {
+    let (path, parent, is_sequential) = match change {
+        Request::SetData { path, .. } | Request::Check { path, .. } => (path, None, false),
+        Request::Delete { path, .. } => (path, paths::parent(path), false),
+        Request::Create(create) | Request::Create2(create) | Request::CreateContainer(create) | Request::CreateTtl(create, _) => {
+            (&create.path, paths::parent(&create.path), create.mode.is_sequential())
+        }
+        _ => return out.extend_from_slice(&[SKIPPED; 2]),
+    };
+    let mut look_up = |path: Option<&str>| {
+        let found = path.filter(|path| !path.starts_with(SYSTEM_PREFIX)).map(|path| view.find(path));
+        out.push(found.map_or(SKIPPED, |node| node.map_or(ABSENT, |_| FOUND)));
+        let (node, acl) = found.flatten().map(|node| (NodeView::of(node), node.acl_id()))?;
+        out.extend_from_slice(encode_node(&node, acl).as_flattened());
+        Some(node.creates)
+    };
+    match look_up(parent) {
+        creates if is_sequential => look_up(creates.map(|creates| paths::sequential(path, creates)).as_deref()),
+        _ => look_up(Some(path)),
+    };
 }
 
 fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {

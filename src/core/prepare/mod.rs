@@ -15,18 +15,18 @@ use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
 use crate::keeper::WriteRules;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
-use crate::tree::{AclId, ParentHints, TreeView, path as paths};
+use crate::tree::{AclId, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::TXN_GROWTH_BYTES_MAX;
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
-use lookups::ShardLookups;
-use overlay::{AclView, NodeView, Overlay};
+use lookups::{ChangeLookups, NodeLookup, ShardLookups};
+use overlay::{AclView, NodeView, Overlay, OverlayKey};
 use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 /// Settings that affect validation.
@@ -59,13 +59,21 @@ pub struct RequestContext<'a> {
     /// The session is local and cannot be upgraded, so it cannot own ephemeral nodes.
     pub owns_nothing: bool,
     acl_cache: AclResultCache,
-    /// The lookups of the request's shard, and the path in the request.
-    lookups: Option<(&'a ShardLookups<'a>, &'a str)>,
+    lookups: ShardLookups<'a>,
 }
 
 impl<'a> RequestContext<'a> {
     pub fn new(state: &'a TreeView, session: i64, ids: &'a Identities, zxid: Zxid, time_ms: i64) -> RequestContext<'a> {
-        RequestContext { state, session, ids, zxid, time_ms, owns_nothing: false, acl_cache: AclResultCache::default(), lookups: None }
+        RequestContext {
+            state,
+            session,
+            ids,
+            zxid,
+            time_ms,
+            owns_nothing: false,
+            acl_cache: AclResultCache::default(),
+            lookups: ShardLookups::default(),
+        }
     }
 }
 
@@ -201,7 +209,7 @@ fn check_version(current: i32, expected: i32) -> Result<i32, Code> {
 pub(crate) fn parent_of(path: &str) -> Result<&str, Code> {
     // "/" counts as its own parent here; later checks reject it.
     let parent = if path == paths::ROOT { Some(paths::ROOT) } else { paths::parent(path) };
-    parent.filter(|_| !path.contains('\0')).ok_or(Code::BAD_ARGUMENTS)
+    parent.filter(|_| memchr::memchr(0, path.as_bytes()).is_none()).ok_or(Code::BAD_ARGUMENTS)
 }
 
 /// Validates writes, and tracks the changes that are proposed but not yet applied.
@@ -215,8 +223,6 @@ pub struct Preparer {
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
     pub(crate) next_warning_ms: i64,
-    /// Hints for lookups in the view at this zxid, dropped whenever the view may have been replaced.
-    hints: RefCell<(Zxid, ParentHints)>,
 }
 
 impl Preparer {
@@ -226,36 +232,37 @@ impl Preparer {
 
     /// Returns the node as it will be once all proposals are applied.
     pub(crate) fn view(&self, context: &RequestContext<'_>, path: &str) -> Option<NodeView> {
-        let hash = self.overlay.hash(path);
-        if let Some(proposed) = self.overlay.get_hashed(path, hash) {
+        self.view_keyed(context, self.overlay.key(path), None)
+    }
+
+    /// Like [`Preparer::view`], but uses the shard's `lookup` of the node if that is still current.
+    #[inline(always)]
+    fn view_keyed(&self, context: &RequestContext<'_>, key: OverlayKey<'_>, lookup: Option<NodeLookup<'_>>) -> Option<NodeView> {
+        if let Some(proposed) = self.overlay.get_keyed(key) {
             return proposed.cloned();
         }
-        if let Some((lookups, requested)) = context.lookups
-            && self.overlay.applied_changes.is_unchanged_since(hash, lookups.as_of())
-            && let Some(node) = lookups.get(requested, path)
-        {
+        if let Some(lookup) = lookup.filter(|lookup| self.overlay.applied_changes.is_unchanged_since(key.hash, lookup.as_of)) {
             falconer_wire::mark!("write validated against a shard's lookup");
-            debug_assert_eq!(node, self.look_up(context, path), "a shard's lookup of {path} is stale");
-            return node;
+            debug_assert_eq!(lookup.node(), self.look_up(context, key), "a shard's lookup of {} is stale", key.path);
+            return lookup.node();
         }
-        self.look_up(context, path)
+        self.look_up(context, key)
     }
 
     /// Returns a node that has no overlay entry.
-    #[inline(always)]
-    fn look_up(&self, context: &RequestContext<'_>, path: &str) -> Option<NodeView> {
-        let (hinted_zxid, hints) = &mut *self.hints.borrow_mut();
-        if std::mem::replace(hinted_zxid, context.state.applied()) != context.state.applied() {
-            hints.clear();
-        }
-        context.state.find_with_hints(path, hints).map(NodeView::of).filter(|node| !self.overlay.is_owner_closing(node.owner))
+    fn look_up(&self, context: &RequestContext<'_>, key: OverlayKey<'_>) -> Option<NodeView> {
+        context
+            .state
+            .find_hashed(key.path, self.overlay.key, key.hash)
+            .map(NodeView::of)
+            .filter(|node| !self.overlay.is_owner_closing(node.owner))
     }
 
-    /// Lets the validation of `request` use the lookups that its shard has performed.
+    /// Lets the validation of a request use the lookups that its shard has performed.
     #[inline]
-    pub(crate) fn offer_lookups<'r>(&mut self, context: &mut RequestContext<'r>, request: &'r Request<'_>, lookups: &'r ShardLookups<'r>) {
+    pub(crate) fn offer_lookups<'r>(&mut self, context: &mut RequestContext<'r>, lookups: ShardLookups<'r>) {
         self.overlay.applied_changes.start(context.state.applied());
-        context.lookups = request.path().map(|requested| (lookups, requested));
+        context.lookups = lookups;
     }
 
     /// Records that transaction `zxid` changes nodes without being validated here. Nothing may be proposed until it is applied.
@@ -315,7 +322,6 @@ impl Preparer {
 
     /// Drops the proposals up to `zxid`, which the `TreeState` has applied.
     pub fn applied(&mut self, zxid: Zxid) {
-        self.hints.get_mut().1.clear();
         self.overlay.applied(zxid);
         self.quotas.applied(zxid);
     }
@@ -336,23 +342,33 @@ impl Preparer {
 
     /// Validates one change and records it in the overlay.
     pub fn change<'r>(&mut self, context: &RequestContext<'r>, request: &Request<'r>) -> Result<PlannedChange<'r>, Code> {
+        self.change_with(context, request, &{ context.lookups }.next_change())
+    }
+
+    fn change_with<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        request: &Request<'r>,
+        found: &ChangeLookups<'_>,
+    ) -> Result<PlannedChange<'r>, Code> {
         match request {
-            Request::Create(create) => self.create(context, opcode::CREATE, create, -1),
-            Request::Create2(create) => self.create(context, opcode::CREATE2, create, -1),
-            Request::CreateContainer(create) => self.create(context, opcode::CREATE_CONTAINER, create, -1),
-            Request::CreateTtl(create, ttl_ms) => self.create(context, opcode::CREATE_TTL, create, *ttl_ms),
-            Request::Delete { path, version } => self.delete(context, path, *version),
-            Request::SetData { path, data, version } => self.set_data(context, path, *data, *version),
+            Request::Create(create) => self.create(context, found, opcode::CREATE, create, -1),
+            Request::Create2(create) => self.create(context, found, opcode::CREATE2, create, -1),
+            Request::CreateContainer(create) => self.create(context, found, opcode::CREATE_CONTAINER, create, -1),
+            Request::CreateTtl(create, ttl_ms) => self.create(context, found, opcode::CREATE_TTL, create, *ttl_ms),
+            Request::Delete { path, version } => self.delete(context, found, path, *version),
+            Request::SetData { path, data, version } => self.set_data(context, found, path, *data, *version),
             Request::SetAcl { path, acl, version } => self.set_acl(context, path, acl, *version),
-            Request::Check { path, version } => self.check(context, path, *version),
+            Request::Check { path, version } => self.check(context, found, path, *version),
             Request::Extension(extension) => self.extension(context, extension),
             other => unreachable!("{other:?} is not a change"),
         }
     }
 
-    pub(crate) fn create<'r>(
+    fn create<'r>(
         &mut self,
         context: &RequestContext<'r>,
+        found: &ChangeLookups<'_>,
         op: i32,
         create: &wire::CreateRequest<'r>,
         ttl_ms: i64,
@@ -363,19 +379,22 @@ impl Preparer {
             return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
         }
         let requested = &create.path;
-        let parent_path = parent_of(requested)?;
+        let parent_key = self.overlay.key(parent_of(requested)?);
         let acl = self.fix_acl(context, &create.acl)?;
-        let mut parent = self.view(context, parent_path).ok_or(Code::NO_NODE)?;
+        let mut parent = self.view_keyed(context, parent_key, found.parent).ok_or(Code::NO_NODE)?;
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
-            true => Cow::Owned(format!("{requested}{:010}", parent.creates)),
+            true => Cow::Owned(paths::sequential(requested, parent.creates)),
             false => requested.clone(),
         };
         if !self.rules.is_valid_path(&path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        if self.view(context, &path).is_some() {
+        let key = self.overlay.key(&path);
+        let has_same_name =
+            !create.mode.is_sequential() || found.parent.and_then(|then| then.node()).is_some_and(|then| then.creates == parent.creates);
+        if self.view_keyed(context, key, found.node.filter(|_| has_same_name)).is_some() {
             return Err(Code::NODE_EXISTS);
         }
         if is_ephemeral(parent.owner) {
@@ -395,7 +414,7 @@ impl Preparer {
         parent.num_children += 1;
         parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
-        self.overlay.set(parent_path, context.zxid, Some(parent));
+        self.overlay.set_keyed(parent_key, context.zxid, Some(parent));
         let acl_view = proposed_acl(&acl);
         let node = NodeView {
             version: 0,
@@ -411,7 +430,7 @@ impl Preparer {
             data_bytes,
             acl: acl_view,
         };
-        self.overlay.set(&path, context.zxid, Some(node));
+        self.overlay.set_keyed(key, context.zxid, Some(node));
         let with_stat = op != opcode::CREATE;
         Ok(PlannedChange::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
@@ -422,30 +441,39 @@ impl Preparer {
         cost::weight_owned(context.state, context.session) as usize + coming > self.rules.ephemeral_weight_max
     }
 
-    pub(crate) fn delete<'r>(
+    fn delete<'r>(
         &mut self,
         context: &RequestContext<'r>,
+        found: &ChangeLookups<'_>,
         path: &Cow<'r, str>,
         version: i32,
     ) -> Result<PlannedChange<'r>, Code> {
-        let node = self.deletable(context, path)?;
+        let [(parent_key, parent), (key, node)] = self.deletable(context, found, path)?;
         check_version(node.version, version)?;
         if node.num_children > 0 {
             return Err(Code::NOT_EMPTY);
         }
-        self.remove(context, path);
+        self.shrink(context, path);
+        self.set_with_fewer_children(context, parent_key, parent, 1);
+        self.overlay.set_keyed(key, context.zxid, None);
         Ok(PlannedChange::Delete { path: path.clone() })
     }
 
-    /// Returns the node if its path and its parent's ACL allow the client to delete it.
-    pub(crate) fn deletable(&self, context: &RequestContext<'_>, path: &str) -> Result<NodeView, Code> {
-        let parent_path = parent_of(path)?;
+    /// Returns the parent and the node, if the path and the parent's ACL allow the client to delete the node.
+    #[inline(always)]
+    fn deletable<'p>(
+        &self,
+        context: &RequestContext<'_>,
+        found: &ChangeLookups<'_>,
+        path: &'p str,
+    ) -> Result<[(OverlayKey<'p>, NodeView); 2], Code> {
+        let (parent_key, key) = (self.overlay.key(parent_of(path)?), self.overlay.key(path));
         if paths::is_special(path) {
             return Err(Code::BAD_ARGUMENTS);
         }
-        let parent = self.view(context, parent_path).ok_or(Code::NO_NODE)?;
+        let parent = self.view_keyed(context, parent_key, found.parent).ok_or(Code::NO_NODE)?;
         self.require(context, &parent, perm::DELETE)?;
-        self.view(context, path).ok_or(Code::NO_NODE)
+        Ok([(parent_key, parent), (key, self.view_keyed(context, key, found.node).ok_or(Code::NO_NODE)?)])
     }
 
     /// Records the deletion of a node and updates its parent.
@@ -461,10 +489,15 @@ impl Preparer {
     }
 
     fn lose_children(&mut self, context: &RequestContext<'_>, path: &str, children: u32) {
-        let mut parent = self.view(context, path).expect("a node's parent exists");
+        let parent = self.view(context, path).expect("a node's parent exists");
+        self.set_with_fewer_children(context, self.overlay.key(path), parent, children);
+    }
+
+    #[inline(always)]
+    fn set_with_fewer_children(&mut self, context: &RequestContext<'_>, key: OverlayKey<'_>, mut parent: NodeView, children: u32) {
         parent.num_children -= children;
         parent.pzxid = parent.pzxid.max(context.zxid);
-        self.overlay.set(path, context.zxid, Some(parent));
+        self.overlay.set_keyed(key, context.zxid, Some(parent));
     }
 
     /// Releases the node's quota usage.
@@ -478,11 +511,13 @@ impl Preparer {
     fn set_data<'r>(
         &mut self,
         context: &RequestContext<'r>,
+        found: &ChangeLookups<'_>,
         path: &Cow<'r, str>,
         data: Option<&'r [u8]>,
         version: i32,
     ) -> Result<PlannedChange<'r>, Code> {
-        let mut node = self.existing(context, path, perm::WRITE)?;
+        let key = self.overlay.key(path);
+        let mut node = self.existing_keyed(context, key, found.node, perm::WRITE)?;
         if self.config.lists_members && path == paths::CONFIG {
             return Err(Code::BAD_ARGUMENTS);
         }
@@ -493,7 +528,7 @@ impl Preparer {
         self.grow(context, path, growth);
         (node.mzxid, node.mtime_ms, node.data_bytes) = (context.zxid, context.time_ms, data_bytes);
         let version = node.version;
-        self.overlay.set(path, context.zxid, Some(node));
+        self.overlay.set_keyed(key, context.zxid, Some(node));
         Ok(PlannedChange::SetData { path: path.clone(), data, version })
     }
 
@@ -538,17 +573,33 @@ impl Preparer {
         Ok(PlannedChange::SetAcl { path: path.clone(), acl, aversion })
     }
 
-    fn check<'r>(&mut self, context: &RequestContext<'r>, path: &Cow<'r, str>, version: i32) -> Result<PlannedChange<'r>, Code> {
-        let node = self.existing(context, path, perm::READ)?;
+    fn check<'r>(
+        &mut self,
+        context: &RequestContext<'r>,
+        found: &ChangeLookups<'_>,
+        path: &Cow<'r, str>,
+        version: i32,
+    ) -> Result<PlannedChange<'r>, Code> {
+        let node = self.existing_keyed(context, self.overlay.key(path), found.node, perm::READ)?;
         check_version(node.version, version)?;
         Ok(PlannedChange::Check)
     }
 
-    #[inline(always)]
     pub(crate) fn existing(&self, context: &RequestContext<'_>, path: &str, need: i32) -> Result<NodeView, Code> {
+        self.existing_keyed(context, self.overlay.key(path), None, need)
+    }
+
+    #[inline(always)]
+    fn existing_keyed(
+        &self,
+        context: &RequestContext<'_>,
+        key: OverlayKey<'_>,
+        lookup: Option<NodeLookup<'_>>,
+        need: i32,
+    ) -> Result<NodeView, Code> {
         // An existing node has a valid path, so only a missing one needs validating.
-        let missing = || if self.rules.is_valid_path(path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
-        let node = self.view(context, path).ok_or_else(missing)?;
+        let missing = || if self.rules.is_valid_path(key.path) { Code::NO_NODE } else { Code::BAD_ARGUMENTS };
+        let node = self.view_keyed(context, key, lookup).ok_or_else(missing)?;
         self.require(context, &node, need)?;
         Ok(node)
     }
@@ -558,39 +609,32 @@ impl Preparer {
         self.overlay.begin();
         self.quotas.begin();
         let mut planned = Vec::with_capacity(ops.count);
-        let mut codes = Vec::with_capacity(ops.count);
+        let mut lookups = context.lookups;
         let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX);
-        for request in ops.iter() {
-            if codes.last().is_some_and(|&c| c != Code::OK) {
-                codes.push(Code::RUNTIME_INCONSISTENCY); // not attempted
-                continue;
+        let outcome = ops.iter().try_for_each(|request| {
+            let change = self.change_with(context, &as_in_multi(request), &lookups.next_change())?;
+            bytes += change.bytes_max();
+            self.weight_removed += change.weight_removed();
+            // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
+            if bytes > bytes_max {
+                self.warn(context, "multi rejected: exceeds the maximum transaction size");
+                return Err(Code::BAD_ARGUMENTS);
             }
-            match self.change(context, &as_in_multi(request)) {
-                Ok(change) => {
-                    bytes += change.bytes_max();
-                    self.weight_removed += change.weight_removed();
-                    planned.push(change);
-                    // Many small operations, or an expanded `auth` ACL in each, can make the transaction larger than the request.
-                    if bytes > bytes_max {
-                        self.warn(context, "multi rejected: exceeds the maximum transaction size");
-                    }
-                    codes.push(match () {
-                        _ if bytes > bytes_max => Code::BAD_ARGUMENTS,
-                        _ if self.weight_removed > self.rules.removed_weight_max => Code::NOT_EMPTY,
-                        _ => Code::OK,
-                    });
-                }
-                Err(refused) => codes.push(refused),
+            if self.weight_removed > self.rules.removed_weight_max {
+                return Err(Code::NOT_EMPTY);
             }
-        }
+            planned.push(change);
+            Ok(())
+        });
         self.weight_removed = 0;
-        if codes.iter().all(|&c| c == Code::OK) {
+        let Err(code) = outcome else {
             self.overlay.keep();
             return Ok(planned);
-        }
+        };
         self.overlay.take_back();
         self.quotas.take_back();
-        Err(codes)
+        let not_attempted = repeat_n(Code::RUNTIME_INCONSISTENCY, ops.count - planned.len() - 1);
+        Err(repeat_n(Code::OK, planned.len()).chain([code]).chain(not_attempted).collect())
     }
 
     /// Records the deletion of the session's ephemeral nodes, both applied and proposed.

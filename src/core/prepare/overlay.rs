@@ -7,12 +7,11 @@ use crate::id_map::IdMap;
 use crate::tree::owner::NodeOwner;
 use crate::tree::{AclId, NodeRef, TreeView};
 use falconer_wire::record::{Acl, Stat};
-use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
-use hashbrown::HashTable;
-use smallvec::SmallVec;
+use hashbrown::hash_table::{Entry, HashTable};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Included};
+use std::ops::Range;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -95,21 +94,23 @@ impl NodeView {
     }
 }
 
-/// The bytes of a path. Most need no allocation.
-type OverlayPath = SmallVec<[u8; 48]>;
-
-fn path_text(path: &OverlayPath) -> &str {
-    text::of(path).expect("paths are UTF-8")
+/// A path with its hash in the overlay.
+#[derive(Clone, Copy)]
+pub(super) struct OverlayKey<'p> {
+    pub path: &'p str,
+    pub hash: u64,
 }
 
 /// The state of one node after one transaction.
 struct OverlayEntry {
     zxid: Zxid,
     hash: u64,
-    /// Set only in the newest entry of a path.
-    path: Option<OverlayPath>,
-    /// The number of the previous entry for the same path.
-    before: Option<u64>,
+    /// The position in [`OverlayQueue::paths`], counted from its creation.
+    path: Range<usize>,
+    /// Whether no later entry has the same path.
+    is_newest: bool,
+    /// The distance to the previous entry for the same path, or 0 if there was none.
+    before: u32,
     /// `None` if the node is deleted.
     node: Option<NodeView>,
 }
@@ -126,6 +127,9 @@ impl OverlayEntry {
 struct OverlayQueue {
     queue: VecDeque<OverlayEntry>,
     first: u64,
+    /// The paths of the entries in order, and the number of bytes that were dropped before them.
+    paths: String,
+    dropped_bytes: usize,
 }
 
 impl OverlayQueue {
@@ -141,20 +145,36 @@ impl OverlayQueue {
         &mut self.queue[(number - self.first) as usize]
     }
 
-    fn is_of(&self, number: u64, hash: u64, path: &str) -> bool {
+    #[inline]
+    fn path(&self, step: &OverlayEntry) -> &str {
+        &self.paths[step.path.start - self.dropped_bytes..step.path.end - self.dropped_bytes]
+    }
+
+    #[inline]
+    fn is_of(&self, number: u64, key: OverlayKey<'_>) -> bool {
         let step = self.get(number);
-        step.hash == hash && step.path.as_deref() == Some(path.as_bytes())
+        step.hash == key.hash && self.path(step) == key.path
+    }
+
+    /// Drops the paths before that of the first entry, once they are most of the buffer.
+    fn drop_unused_paths(&mut self) {
+        let unused = self.queue.front().map_or(self.paths.len(), |step| step.path.start - self.dropped_bytes);
+        if unused >= self.paths.len() / 4 * 3 {
+            self.paths.drain(..unused);
+            self.dropped_bytes += unused;
+        }
     }
 }
 
 /// Capacity above this many entries is freed when the overlay becomes empty.
 const RETAINED_CAPACITY: usize = 4096;
+const RETAINED_PATH_BYTES: usize = 128 * RETAINED_CAPACITY;
 
 /// Proposed changes by path.
 #[derive(Default)]
 pub struct Overlay {
     /// Secret seed for path hashes, because clients can find any number of collisions of [`crate::tree::path::hash`].
-    key: u64,
+    pub(super) key: u64,
     steps: OverlayQueue,
     /// The number of each path's newest entry.
     newest: HashTable<u64>,
@@ -175,21 +195,21 @@ impl Overlay {
     }
 
     #[inline]
-    pub(super) fn hash(&self, path: &str) -> u64 {
-        xxh3_64_with_seed(path.as_bytes(), self.key)
+    pub(super) fn key<'p>(&self, path: &'p str) -> OverlayKey<'p> {
+        OverlayKey { path, hash: xxh3_64_with_seed(path.as_bytes(), self.key) }
     }
 
     /// Returns `None` if the overlay has nothing for `path`, and `Some(None)` if its deletion is proposed.
     pub fn get(&self, path: &str) -> Option<Option<&NodeView>> {
-        self.get_hashed(path, self.hash(path))
+        self.get_keyed(self.key(path))
     }
 
     #[inline]
-    pub(super) fn get_hashed(&self, path: &str, hash: u64) -> Option<Option<&NodeView>> {
-        match self.newest.find(hash, |number| self.steps.is_of(*number, hash, path)) {
+    pub(super) fn get_keyed(&self, key: OverlayKey<'_>) -> Option<Option<&NodeView>> {
+        match self.newest.find(key.hash, |number| self.steps.is_of(*number, key)) {
             _ if falconer_wire::mutant!(PreparesAgainstStateAlone) => None,
             Some(number) => Some(self.steps.get(*number).node.as_ref()),
-            None => self.removals.cover(path).then_some(None),
+            None => self.removals.cover(key.path).then_some(None),
         }
     }
 
@@ -203,21 +223,36 @@ impl Overlay {
     }
 
     /// Sets the state of `path` after transaction `zxid`.
-    #[inline]
     pub fn set(&mut self, path: &str, zxid: Zxid, node: Option<NodeView>) {
-        let (hash, number) = (self.hash(path), self.steps.next_number());
-        let Overlay { steps, newest, sorted, .. } = self;
-        let before = newest.find_mut(hash, |other| steps.is_of(*other, hash, path)).map(|other| std::mem::replace(other, number));
-        let path = before.and_then(|before| steps.get_mut(before).path.take()).unwrap_or_else(|| {
-            newest.insert_unique(hash, number, |other| steps.get(*other).hash);
-            sorted.as_mut().map(|sorted| sorted.insert(path.into()));
-            OverlayPath::from_slice(path.as_bytes())
-        });
-        let step = OverlayEntry { zxid, hash, path: Some(path), before, node };
+        self.set_keyed(self.key(path), zxid, node);
+    }
+
+    #[inline(always)]
+    pub(super) fn set_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: Option<NodeView>) {
+        let (before, end) = (self.index_next(key), self.steps.dropped_bytes + self.steps.paths.len());
+        let step = OverlayEntry { zxid, hash: key.hash, path: end - key.path.len()..end, is_newest: true, before, node };
         if let Some(session) = step.session() {
-            self.owned.entry(session).or_default().push_back(number);
+            self.owned.entry(session).or_default().push_back(self.steps.next_number());
         }
-        steps.queue.push_back(step);
+        self.steps.queue.push_back(step);
+    }
+
+    /// Stores and indexes the path of the next entry. Returns its [`OverlayEntry::before`].
+    fn index_next(&mut self, key: OverlayKey<'_>) -> u32 {
+        let (number, Overlay { steps, newest, sorted, .. }) = (self.steps.next_number(), self);
+        steps.paths.push_str(key.path);
+        match newest.entry(key.hash, |other| steps.is_of(*other, key), |other| steps.get(*other).hash) {
+            Entry::Occupied(mut entry) => {
+                let before = std::mem::replace(entry.get_mut(), number);
+                steps.get_mut(before).is_newest = false;
+                (number - before) as u32
+            }
+            Entry::Vacant(entry) => {
+                entry.insert(number);
+                sorted.as_mut().map(|sorted| sorted.insert(key.path.into()));
+                0
+            }
+        }
     }
 
     /// Records that `zxid` deletes `top` and its descendants. `nodes`: an upper bound on their number in the `TreeState`.
@@ -255,12 +290,14 @@ impl Overlay {
         for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
             let step = self.steps.queue.pop_back().expect("counted");
             self.forget_owned(&step, VecDeque::pop_back);
-            let Some(before) = step.before else {
+            if step.before == 0 {
                 self.forget_path(&step, number);
-                continue;
-            };
-            *self.newest.find_mut(step.hash, |newest| *newest == number).expect("the popped entry is the newest of its path") = before;
-            self.steps.get_mut(before).path = step.path;
+            } else {
+                let before = number - u64::from(step.before);
+                *self.newest.find_mut(step.hash, |newest| *newest == number).expect("the popped entry is the newest of its path") = before;
+                self.steps.get_mut(before).is_newest = true;
+            }
+            self.steps.paths.truncate(step.path.start - self.steps.dropped_bytes);
         }
     }
 
@@ -278,10 +315,12 @@ impl Overlay {
             self.applied_changes.record(zxid, queue.range(dropped).map(|step| step.hash));
             queue.drain(dropped);
             self.steps.queue = queue;
+            self.steps.drop_unused_paths();
         }
         self.removals.applied(zxid);
         if self.is_empty() {
             self.sorted = None;
+            self.steps.paths.shrink_to(RETAINED_PATH_BYTES);
             if self.steps.queue.capacity() > RETAINED_CAPACITY {
                 (self.steps.queue, self.newest) = Default::default();
             }
@@ -289,10 +328,11 @@ impl Overlay {
     }
 
     /// Removes the path from the indexes if the dropped entry was its newest.
+    #[inline]
     fn forget_path(&mut self, step: &OverlayEntry, number: u64) {
-        if let Some(path) = &step.path {
-            self.newest.find_entry(step.hash, |newest| *newest == number).expect("an entry that holds its path is indexed").remove();
-            self.sorted.as_mut().map(|sorted| sorted.remove(path_text(path)));
+        if step.is_newest {
+            self.newest.find_entry(step.hash, |newest| *newest == number).expect("the newest entry of a path is indexed").remove();
+            self.sorted.as_mut().map(|sorted| sorted.remove(self.steps.path(step)));
         }
     }
 
@@ -316,7 +356,7 @@ impl Overlay {
     fn within(&mut self, root: &str) -> impl Iterator<Item = &str> {
         let Overlay { steps, sorted, .. } = self;
         let sorted =
-            sorted.get_or_insert_with(|| steps.queue.iter().filter_map(|step| Some(path_text(step.path.as_ref()?).into())).collect());
+            sorted.get_or_insert_with(|| steps.queue.iter().filter(|step| step.is_newest).map(|step| steps.path(step).into()).collect());
         // '0' comes right after '/'.
         let (from, to) = (format!("{root}/"), format!("{root}0"));
         let below = sorted.range::<str, _>((Included(from.as_str()), Excluded(to.as_str())));
@@ -343,7 +383,7 @@ impl Overlay {
     /// Returns the sorted paths of the session's proposed nodes. Takes time proportional to their number.
     pub fn owned_by(&self, session: i64) -> Vec<String> {
         let steps = self.owned.get(&session).into_iter().flatten().map(|number| self.steps.get(*number));
-        let mut paths: Vec<String> = steps.filter_map(|step| Some(path_text(step.path.as_ref()?).to_owned())).collect();
+        let mut paths: Vec<String> = steps.filter(|step| step.is_newest).map(|step| self.steps.path(step).to_owned()).collect();
         paths.sort_unstable();
         paths
     }

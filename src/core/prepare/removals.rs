@@ -56,12 +56,14 @@ impl BulkRemovals {
     }
 
     /// Returns whether `path` is below a removed node.
+    #[inline]
     pub fn cover(&self, path: &str) -> bool {
         let before = || self.subtrees.range::<str, _>((Unbounded, Included(path))).next_back();
         !self.subtrees.is_empty() && before().is_some_and(|(top, _)| path.starts_with(&**top))
     }
 
     /// Returns whether `owner` is a session that is being closed.
+    #[inline]
     pub fn take(&self, owner: i64) -> bool {
         !self.sessions.is_empty() && self.sessions.contains_key(&owner)
     }

@@ -370,10 +370,11 @@ impl Sequencer {
         batch.txns().map(|txn| &txn.origin).any(|origin| {
             let is_ours = (origin.server.to_native(), origin.boot.to_native()) == (self.server(), self.config.boot);
             let (shard, conn) = (origin.shard.to_native(), origin.conn.to_native());
-            let number = origin.sequence.to_native() & !Origin::BEHIND_READS;
-            let before = number.checked_sub(1).unwrap_or(Origin::NUMBERS - 1);
+            let number = origin.sequence.to_native() & Origin::REQUEST_NUMBERS;
+            let before = number.checked_sub(1).unwrap_or(Origin::REQUEST_NUMBERS - 1);
             let is_open = |sequence| self.forwarded.has(shard, conn, sequence) && !self.has_tentative_response(shard, conn, sequence);
-            let waits = is_ours && !here.contains(&(shard, conn, before)) && (is_open(before) || is_open(before | Origin::BEHIND_READS));
+            let flags = [0, Origin::BEHIND_READS, Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT];
+            let waits = is_ours && !here.contains(&(shard, conn, before)) && flags.iter().any(|flags| is_open(before | flags));
             if is_ours {
                 here.insert((shard, conn, number));
             }

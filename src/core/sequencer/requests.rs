@@ -276,7 +276,7 @@ impl Sequencer {
             return;
         }
         if let Some(lookups) = lookups {
-            self.prepare.offer_lookups(&mut context, &request, lookups);
+            self.prepare.offer_lookups(&mut context, *lookups);
         }
         let decision = self.prepare.decide(&context, &request);
         self.proposals.push(&Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: decision.op() }, &self.zab);

@@ -45,10 +45,9 @@ impl ShardLimits {
         self.frame_bytes_max.saturating_mul(FRAMES).min(self.queued_bytes_max / 2).max(limits::MULTI_READ_BYTES_MAX)
     }
 
-    /// Returns whether a list of this size is too long.
-    #[inline]
-    pub(super) fn exceeds_list_limit(&self, bytes: usize) -> bool {
-        bytes > limits::GATHERED_BYTES_MAX && bytes > self.multi_read_bytes_max()
+    /// Returns the size limit of one list of names or paths.
+    pub(super) fn list_bytes_max(&self) -> usize {
+        limits::GATHERED_BYTES_MAX.max(self.multi_read_bytes_max())
     }
 
     /// Returns the output limit of one connection, given the total `queued_bytes` of all.

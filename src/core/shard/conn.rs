@@ -431,7 +431,9 @@ impl ClientConn {
 
     /// Takes the held bytes of the request that was just popped from the FIFO.
     pub fn take_held(&mut self, bytes: usize) -> Vec<u8> {
-        let frame = self.held.drain(..bytes).collect();
+        let (front, back) = self.held.as_slices();
+        let frame = [&front[..bytes.min(front.len())], &back[..bytes.saturating_sub(front.len())]].concat();
+        self.held.drain(..bytes);
         if self.held.is_empty() && self.held.capacity() > INPUT_SLACK_BYTES {
             self.held = VecDeque::new();
         }
@@ -441,10 +443,14 @@ impl ClientConn {
     /// Returns the next sequence number, in the format of [`Origin::sequence`].
     pub fn take_sequence(&mut self) -> u32 {
         let sequence = self.next_sequence;
-        self.next_sequence = (sequence + 1) % Origin::NUMBERS;
+        self.next_sequence = (sequence + 1) % Origin::REQUEST_NUMBERS;
         // No response is empty, so this tests for held reads. All of them count, because a read can wait behind a response that has no
         // transaction.
-        sequence | if self.held_reply_bytes > 0 { Origin::BEHIND_READS } else { 0 }
+        match self.pending.back() {
+            _ if self.held_reply_bytes == 0 => sequence,
+            Some(QueuedRequest::Submitted(_)) => sequence | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT,
+            _ => sequence | Origin::BEHIND_READS,
+        }
     }
 }
 

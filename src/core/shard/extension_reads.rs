@@ -71,7 +71,7 @@ impl ReadContext<'_> {
     /// Charges for examining more than the names of children, which counts against the size limit of a list.
     pub(super) fn visit_children(&self, count: u64) -> ReadResult {
         self.add_work(count * cost::CHILD);
-        if self.bounds.exceeds_list_limit(self.spent.get() as usize) { Err(Code::BAD_ARGUMENTS) } else { Ok(()) }
+        if self.spent.get() as usize > self.bounds.list_bytes_max() { Err(Code::BAD_ARGUMENTS) } else { Ok(()) }
     }
 
     /// Lists the children that pass the filter. If the list reveals more than names, one unreadable child fails the request.

@@ -281,6 +281,13 @@ impl Shard {
         self.delivery.has_backlog() || self.readers.has_ready()
     }
 
+    /// Returns whether any commit may produce output here, whatever the watches are.
+    #[doc(hidden)]
+    #[inline]
+    pub fn awaits_any_commit(&self) -> bool {
+        !self.consumers.is_empty() || self.completions.has_deferred() || self.handshakes.can_unpark(Zxid::MAX)
+    }
+
     /// Returns whether this shard has writes in the pipeline.
     pub fn has_writes_in_flight(&self) -> bool {
         self.scheduler.has_writes_in_flight()

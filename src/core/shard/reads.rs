@@ -58,6 +58,12 @@ impl ChildListCache {
     fn matches(&self, path: &str, pzxid: i64) -> bool {
         !self.names.is_empty() && self.pzxid == pzxid && self.path == path
     }
+
+    fn replace(&mut self, path: &str, pzxid: i64, names: &[u8]) {
+        path.clone_into(&mut self.path);
+        names.clone_into(&mut self.names);
+        self.pzxid = pzxid;
+    }
 }
 
 /// Sizes worth caching. A shorter list is as fast to encode as to look up; a longer one would hold too much memory.
@@ -181,7 +187,7 @@ impl<'a> ReadContext<'a> {
     pub(crate) fn check_size(&self, bytes: usize) -> ReadResult {
         match self.work(bytes) > self.work_max {
             true => Err(TOO_LONG),
-            false if self.bounds.exceeds_list_limit(bytes) => Err(Code::BAD_ARGUMENTS),
+            false if bytes > self.bounds.list_bytes_max() => Err(Code::BAD_ARGUMENTS),
             false => Ok(()),
         }
     }
@@ -304,12 +310,11 @@ impl<'a> ReadContext<'a> {
         } else {
             self.add_work(u64::from(node.num_children()) * cost::NAME);
             jute::write_i32(out, node.num_children() as i32);
-            for name in node.children() {
-                jute::write_string(out, name);
-                self.check_size(out.len() - mark)?;
-            }
+            let bytes_max = self.work_max.saturating_sub(self.work(0)).min(self.bounds.list_bytes_max() as u64) as usize;
+            node.encode_children(out, mark + bytes_max);
+            self.check_size(out.len() - mark)?;
             if CACHED_LIST_BYTES.contains(&(out.len() - mark)) {
-                *self.listed = ChildListCache { path: path.into(), pzxid: stat.pzxid, names: out[mark..].to_vec() };
+                self.listed.replace(path, stat.pzxid, &out[mark..]);
             }
         }
         if with_stat {

@@ -134,8 +134,13 @@ impl Shard {
         let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
         let mut frames = jute::JuteReader::new(bytes);
         let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
-        let looked_up = requests.filter(|(_, op, _)| !is_sequenced(*op) || self.looks_up_writes());
-        looked_up.filter_map(|(_, op, body)| leading_path(op, body)).for_each(|path| prefetch.add(path));
+        for (_, op, body) in requests {
+            if !is_sequenced(op) {
+                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
+            } else if self.looks_up_writes() {
+                prefetch.add_write(op, body);
+            }
+        }
         bytes.len() - frames.rest().len()
     }
 

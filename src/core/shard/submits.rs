@@ -176,6 +176,10 @@ impl CompletionQueue {
         self.deferred.pop_front_if(|response| response.after <= applied)
     }
 
+    pub fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
+    }
+
     pub fn drop_deferred(&mut self) {
         self.deferred.clear();
     }

@@ -61,10 +61,8 @@ impl ChangeRange {
         for (nth, change) in (0..).zip(&committed.step(self.step).changes[self.range]) {
             let (changed, offset) = (committed.path(change), nth * EVENTS_PER_CHANGE);
             let kind = match change.kind {
-                ChangeKind::Created => event::NODE_CREATED,
                 ChangeKind::Deleted if falconer_wire::mutant!(DeletionsUnwatched) => continue,
-                ChangeKind::Deleted => event::NODE_DELETED,
-                ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
+                kind => kind.event(),
             };
             notified += notify(ChangeEvent { kind, path: changed, acl: change.acl.as_ref(), zxid }, offset);
             if kind != event::NODE_DATA_CHANGED
@@ -158,7 +156,12 @@ impl WatchDelivery {
 
     /// Matches an event. If this iteration's budget covers all its watchers, leaves them for [`WatchDelivery::take_fired`]; otherwise, or
     /// if the event has a `number`, adds it to the backlog. Returns the number of recipients for [`ChangeRange::for_each_event`].
+    #[inline]
     pub fn dispatch(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
+        if self.watches.may_fire(event.kind, event.path) { self.dispatch_watched(event, number) } else { 0 }
+    }
+
+    fn dispatch_watched(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
         let search = if number.is_some() || self.work > self.work_max { WatchSearch::Bounded } else { WatchSearch::Complete };
         let audience = self.watches.audience(event.kind, event.path, search);
         self.work += audience.lookups * cost::LOOKUP;

@@ -5,21 +5,21 @@
 //! A transaction that is inconsistent with the state, such as an update of a missing node, is skipped whole, also on log replay. If the
 //! leader is faulty, every server skips it in the same way. If only this server does, its digest differs and `integrity` replaces it.
 
+use super::block::{NONE, NodeHeader};
 use super::digest::{PendingStats, StatItem};
 use super::heap::{Heap, HeapHandle};
-use super::nodes::NodeExtra;
-use super::nodes::{NodeHeader, NodeInit, NodeLocation};
+use super::nodes::{BUSY_PARENT_CHANGES, NodeExtra, NodeInit, NodeLocation, ROOT};
 use super::owner::NodeOwner;
 use super::path::HashedPath;
-use super::prefetch::{ChangePrefetcher, path_of};
 use super::reap::ReapKey;
 use super::removal::Removal;
 use super::session::{SessionRecord, native};
+use super::totals::SubtreeTotals;
 use super::view::MEMBERSHIP_VERSION;
 use super::view::TreeRoot;
-use super::{AclId, NodeRef, TreeState, TreeView, digest, path};
+use super::{AclId, ChangePath, NodeRef, TreeState, TreeView, digest, path};
 use falconer_wire::code::Code;
-use falconer_wire::record::Stat;
+use falconer_wire::record::{Stat, event};
 use falconer_wire::txn::{ArchivedAclRef, ArchivedChange, ArchivedOp, ArchivedTxn};
 use falconer_wire::zxid::Zxid;
 use rkyv::option::ArchivedOption;
@@ -51,6 +51,8 @@ pub struct ApplyOutput<'t> {
 /// Result of applying a change. An error says why it is inconsistent with the state, which is left unchanged.
 pub(super) type ApplyResult<T> = Result<T, &'static str>;
 
+pub(super) const MISSING: &str = "node does not exist";
+
 /// The result of one change, as of immediately after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpResult {
@@ -78,6 +80,17 @@ pub enum ChangeKind {
     DataChanged,
 }
 
+impl ChangeKind {
+    /// Returns the type of the watch event for the changed node.
+    pub(crate) fn event(self) -> i32 {
+        match self {
+            ChangeKind::Created => event::NODE_CREATED,
+            ChangeKind::Deleted => event::NODE_DELETED,
+            ChangeKind::DataChanged => event::NODE_DATA_CHANGED,
+        }
+    }
+}
+
 /// A change that may fire watches. Its ACL ids stay valid until the next transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeChange<'t> {
@@ -103,12 +116,19 @@ pub(super) struct TxnApplier<'s, 'o, 't> {
 impl TreeState {
     /// Applies `txn`, the next transaction of the history. Clears `applied`, then fills it as `want` specifies.
     pub fn apply<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>, want: ApplyOptions) {
-        self.apply_unsettled(txn, applied, want);
+        self.apply_unsettled(txn, &mut [], applied, want);
         self.settle();
     }
 
     /// Like [`TreeState::apply`], for the transactions of a batch. The caller must then publish or [settle](TreeState::settle) the state.
-    pub(crate) fn apply_unsettled<'t>(&mut self, txn: &'t ArchivedTxn<'t>, applied: &mut ApplyOutput<'t>, want: ApplyOptions) {
+    /// `paths` are those of the transaction's changes, or empty if they are not prepared.
+    pub(crate) fn apply_unsettled<'t>(
+        &mut self,
+        txn: &'t ArchivedTxn<'t>,
+        paths: &mut [ChangePath<'t>],
+        applied: &mut ApplyOutput<'t>,
+        want: ApplyOptions,
+    ) {
         let zxid = txn.zxid.to_native();
         assert!(zxid > self.applied(), "transaction {zxid} does not follow the last applied zxid {}", self.applied());
         applied.results.clear();
@@ -116,7 +136,7 @@ impl TreeState {
         applied.has_skipped = false;
         self.acls.free_unused(&mut self.view.acls, ACL_BYTES_PER_TXN);
         let mut step = TxnApplier { state: self, out: applied, want, zxid, time_ms: txn.time_ms.to_native() };
-        if let Err(why) = step.txn(txn) {
+        if let Err(why) = step.txn(txn, paths) {
             step.skip(why);
         }
         self.view.root.applied = zxid;
@@ -128,7 +148,8 @@ impl TreeState {
         let mut step = TxnApplier { state: self, out: &mut ApplyOutput::default(), want: ApplyOptions::default(), zxid, time_ms };
         sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
         let list = before.find(path::CONFIG).expect("the config node cannot be deleted");
-        step.set_data(Cow::Borrowed(path::CONFIG), list.data(), list.version()).expect("the config node always exists");
+        step.set_data(&ChangePath::of_node(step.state, path::CONFIG), Cow::Borrowed(path::CONFIG), list.data(), list.version())
+            .expect("the config node always exists");
         self.settle();
         self.view.root.applied = zxid;
     }
@@ -142,10 +163,18 @@ impl TreeState {
         self.view.root.nodes.find(self.heap.mem(), path)
     }
 
-    /// Completes the work that changes have deferred. Call before using the digest or the subtree totals.
+    /// `parent` is the number of the node's parent, or [`NONE`] if that is unknown.
+    pub(super) fn locate(&self, path: &ChangePath<'_>, parent: u32) -> Option<NodeLocation> {
+        match parent {
+            NONE => self.root.nodes.find_keyed(self.heap.mem(), path.node.path, path.key),
+            _ => self.root.nodes.find_child(self.heap.mem(), parent, path.name(), path.key),
+        }
+    }
+
+    /// Completes the work that changes have deferred. Call before using the digest or the reap index.
     #[inline]
     pub(crate) fn settle(&mut self) {
-        self.settle_creates();
+        self.close_parents();
         self.digest_pending_stats();
     }
 
@@ -157,19 +186,41 @@ impl TreeState {
     /// Removes the node's stat from the digest and the reap index. Call before changing the stat.
     #[inline]
     pub(super) fn before_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        self.settle_creates();
-        self.create_run.forget(self.node(node).node().number());
-        if let Some((number, due)) = self.queue_stat(node, path, |pending| &mut pending.removed) {
-            self.reap.remove(number, due);
-        }
+        self.close_parent(self.node(node).node().number());
+        self.remove_stat(node, self.node(node).extra().as_ref(), path.hash);
     }
 
     /// Reverses [`TreeState::before_stat_change`] after the stat has changed.
     #[inline]
     pub(super) fn after_stat_change(&mut self, node: HeapHandle, path: HashedPath<'_>) {
-        if let Some((number, due)) = self.queue_stat(node, path, |pending| &mut pending.added) {
+        self.add_stat(node, self.node(node).extra().as_ref(), path.hash);
+    }
+
+    #[inline(always)]
+    pub(super) fn remove_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
+        if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.removed) {
+            self.reap.remove(number, due);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn add_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
+        if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.added) {
             self.reap.insert(number, due);
         }
+    }
+
+    /// Replaces the header and the data of the node at `path`, and updates all sums of data sizes. Returns the growth in bytes.
+    #[inline]
+    pub(super) fn replace_data(&mut self, location: &mut NodeLocation, path: &str, fields: &NodeHeader, data: Option<&[u8]>) -> i64 {
+        let growth = data.map_or(0, <[u8]>::len) as i64 - self.node(location.handle).data_bytes() as i64;
+        let (heap, root) = self.parts();
+        root.nodes.rewrite(heap, location, fields, Some(data));
+        root.data_bytes = root.data_bytes.wrapping_add_signed(growth);
+        if growth != 0 && fields.number != ROOT {
+            self.add_to_totals(fields.parent, SubtreeTotals { data_bytes: growth as u64, ..SubtreeTotals::default() }, path);
+        }
+        growth
     }
 
     /// Adds the node's stat to one `list` of pending items, unless the digest is disabled. Returns the node's entry in the reap index.
@@ -177,18 +228,18 @@ impl TreeState {
     fn queue_stat(
         &mut self,
         node: HeapHandle,
-        path: HashedPath<'_>,
+        extra: Option<&NodeExtra>,
+        path_hash: u64,
         list: impl FnOnce(&mut PendingStats) -> &mut Vec<StatItem>,
     ) -> Option<(u32, ReapKey)> {
         if self.pending_stats.is_full() {
             self.digest_pending_stats();
         }
         let node = self.view.node(node);
-        let extra = node.extra();
         if self.view.digest().is_some() {
-            list(&mut self.pending_stats).push(node.unhashed_stat(path, extra.as_ref()));
+            list(&mut self.pending_stats).push(node.unhashed_stat(path_hash, extra));
         }
-        extra.and_then(|extra| due(&node, &extra))
+        extra.and_then(|extra| due(&node, extra))
     }
 
     #[inline]
@@ -230,11 +281,18 @@ fn due(node: &NodeRef<'_>, extra: &NodeExtra) -> Option<(u32, ReapKey)> {
 }
 
 impl<'t> TxnApplier<'_, '_, 't> {
-    fn txn(&mut self, txn: &'t ArchivedTxn<'t>) -> ApplyResult<()> {
+    fn txn(&mut self, txn: &'t ArchivedTxn<'t>, paths: &mut [ChangePath<'t>]) -> ApplyResult<()> {
         let id = txn.session.to_native();
         match &txn.op {
-            ArchivedOp::Change(change) => self.change(change)?,
-            ArchivedOp::Multi(changes) => self.multi(changes)?,
+            // A single change checks its own preconditions before it has any effect.
+            ArchivedOp::Change(_) | ArchivedOp::Multi(_) => match (txn.changes(), paths) {
+                ([change], [path]) => self.change(change, path)?,
+                ([change], _) => self.change(change, &ChangePath::of(self.state, change))?,
+                (changes, []) => {
+                    self.multi(changes, &mut Vec::from_iter(changes.iter().map(|change| ChangePath::of(self.state, change))))?
+                }
+                (changes, paths) => self.multi(changes, paths)?,
+            },
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
@@ -249,7 +307,12 @@ impl<'t> TxnApplier<'_, '_, 't> {
             }
             ArchivedOp::CloseSession => self.close_session(id, self.session(id)?),
             ArchivedOp::Members { text } => {
-                self.set_data(Cow::Owned(path::CONFIG.into()), Some(text.as_bytes()), MEMBERSHIP_VERSION)?;
+                self.set_data(
+                    &ChangePath::of_node(self.state, path::CONFIG),
+                    Cow::Owned(path::CONFIG.into()),
+                    Some(text.as_bytes()),
+                    MEMBERSHIP_VERSION,
+                )?;
             }
             ArchivedOp::Replace => {
                 self.state.settle();
@@ -263,13 +326,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
         Ok(())
     }
 
-    fn multi(&mut self, changes: &'t [ArchivedChange<'t>]) -> ApplyResult<()> {
-        self.state.settle_creates();
-        self.state.check_multi(changes)?;
-        let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
-        for change in changes {
-            ahead.step(self.state);
-            self.change(change)?;
+    fn multi(&mut self, changes: &'t [ArchivedChange<'t>], paths: &mut [ChangePath<'t>]) -> ApplyResult<()> {
+        self.state.check_multi(changes, paths)?;
+        for (index, change) in changes.iter().enumerate() {
+            self.state.prefetch_in_multi(paths, index);
+            self.change(change, &paths[index])?;
         }
         Ok(())
     }
@@ -285,29 +346,29 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
     }
 
-    fn change(&mut self, change: &'t ArchivedChange<'t>) -> ApplyResult<()> {
+    fn change(&mut self, change: &'t ArchivedChange<'t>, target: &ChangePath<'t>) -> ApplyResult<()> {
         match change {
-            ArchivedChange::Create { path, data, acl, owner, parent_creates, with_stat, .. } => {
-                let location = self.create(path, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
+            ArchivedChange::Create { data, acl, owner, parent_creates, with_stat, .. } => {
+                let location = self.create(target, data.as_ref().map(|d| &**d), acl, owner.to_native(), parent_creates.to_native())?;
                 self.result(|state| OpResult::Created { stat: with_stat.then(|| state.node(location.handle).stat()) });
             }
-            ArchivedChange::Delete { path, .. } => {
-                Removal::new(self).node(path)?;
+            ArchivedChange::Delete { .. } => {
+                Removal::new(self).node(target)?;
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::SetData { path, data, version, .. } => {
                 if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG {
                     return Err("setData uses the version reserved for the membership");
                 }
-                let location = self.set_data(Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
+                let location = self.set_data(target, Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
                 self.result(|state| OpResult::DataSet { stat: state.node(location.handle).stat() });
             }
-            ArchivedChange::SetAcl { path, acl, aversion, .. } => {
-                let location = self.set_acl(path, acl, aversion.to_native())?;
+            ArchivedChange::SetAcl { acl, aversion, .. } => {
+                let location = self.set_acl(target, acl, aversion.to_native())?;
                 self.result(|state| OpResult::AclSet { stat: state.node(location.handle).stat() });
             }
-            ArchivedChange::DeleteTree { path, .. } => {
-                Removal::new(self).subtree(path)?;
+            ArchivedChange::DeleteTree { .. } => {
+                Removal::new(self).subtree(target)?;
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
@@ -323,23 +384,9 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
     }
 
-    #[expect(clippy::ptr_arg, reason = "a clone of the Cow keeps borrowing from the transaction")]
-    fn record_change(&mut self, kind: ChangeKind, path: &Cow<'t, str>, location: NodeLocation) {
-        if self.want.paths {
-            let node = self.state.node(location.handle);
-            let parent_acl = self.state.numbered(node.node().parent()).acl_id();
-            self.out.changes.push(NodeChange { kind, path: path.clone(), acl: node.acl_id(), parent_acl });
-        }
-    }
-
-    pub(super) fn find(&self, path: &str) -> ApplyResult<NodeLocation> {
-        self.state.locate_existing(path).ok_or("node does not exist")
-    }
-
-    fn find_with_hints(&mut self, path: &str) -> ApplyResult<NodeLocation> {
-        let TreeState { view, heap, hints, .. } = &mut *self.state;
-        let found = view.root.nodes.find_with_hints(heap.mem(), path, hints);
-        found.or_else(|| self.state.find_unindexed(path)).ok_or("node does not exist")
+    #[inline]
+    pub(super) fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<NodeLocation> {
+        self.state.locate(path, path.parent_number).or_else(|| self.state.find_unindexed(path.node.path)).ok_or(MISSING)
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
@@ -352,64 +399,75 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     fn create(
         &mut self,
-        path: &'t str,
+        target: &ChangePath<'t>,
         data: Option<&[u8]>,
         acl: &ArchivedAclOption<'t>,
         owner: i64,
         parent_creates: u32,
     ) -> ApplyResult<NodeLocation> {
-        let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
-        let (hashed, parent_number) = (HashedPath::of(path), self.parent_number(parent_path)?);
+        let (hashed @ HashedPath { path, .. }, parent_path, name, key) = (target.node, target.parent.path, target.name(), target.key);
+        let (parent, mut record) = self.parent_of_new(target)?;
         let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
-        self.reserve_name(path::name(path), parent_number, parent_creates)?;
-        self.state.begin_create(parent_number, parent_path);
-        let data_bytes = data.map_or(0, <[u8]>::len);
-        let head = NodeHeader::of(self.zxid, self.time_ms, self.intern(acl).0, parent_number);
+        self.reserve_name(name, &mut record, parent_creates)?;
+        self.state.open_parent(parent, &record, target.parent);
+        let (data_bytes, acl, parent_acl) = (data.map_or(0, <[u8]>::len), self.intern(acl), self.state.node(record.node).acl_id());
+        let (head, totals) = (NodeHeader::of(self.zxid, self.time_ms, acl.0, parent), SubtreeTotals::of_node(path, data_bytes));
         let (heap, root) = self.state.parts();
-        let (location, created) = root.nodes.create(heap, &NodeInit { head, owner, path, data });
+        let location =
+            NodeLocation { handle: root.nodes.create(heap, &NodeInit { head, owner, name, data }, record.children, totals), key };
         root.data_bytes += (path.len() + data_bytes) as u64;
+        if parent_creates.is_multiple_of(BUSY_PARENT_CHANGES) {
+            root.nodes.store_path(heap, record.node, parent_path);
+        }
         if self.state.unindexed.is_open() {
             self.state.unindexed.push(location);
         } else {
             self.state.view.root.nodes.index(&mut self.state.heap, location);
         }
-        self.state.create_run.add(created);
+        if parent != ROOT {
+            self.state.add_to_totals(record.parent, totals, parent_path);
+        }
         self.state.after_stat_change(location.handle, hashed);
         self.state.digest_data(location, hashed, data);
         if let Some(session) = session {
             self.add_ephemeral(location, path, owner, session);
         }
         self.state.view.quotas.node_created(path);
-        self.record_change(ChangeKind::Created, &Cow::Borrowed(path), location);
+        if self.want.paths {
+            self.out.changes.push(NodeChange { kind: ChangeKind::Created, path: Cow::Borrowed(path), acl, parent_acl });
+        }
         self.state.recount(location, path);
         self.state.count_in_quota(path, 1, data_bytes as i64);
         self.locate_after_quota_update(location, path)
     }
 
-    /// Returns the number of the node at `path`, assigning one if necessary. Clients cannot observe the assignment.
-    fn parent_number(&mut self, path: &str) -> ApplyResult<u32> {
-        if let Some(number) = self.state.create_run.number_of(path) {
-            return Ok(number);
+    /// Returns the number and the record of a new node's parent. It gets them if it has none, which clients cannot observe.
+    #[inline(always)]
+    fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, NodeExtra)> {
+        let mut number = path.parent_number;
+        if number == NONE {
+            if let Some(found) = self.state.recent_parent(path.parent) {
+                return Ok(found);
+            }
+            let mut location = self.find(&ChangePath::of_node(self.state, path.parent.path))?;
+            let (heap, root) = self.state.parts();
+            number = root.nodes.number(heap, &mut location);
         }
-        let mut location = self.find_with_hints(path)?;
-        let (heap, root) = self.state.parts();
-        Ok(root.nodes.number(heap, &mut location))
+        Ok((number, self.state.root.nodes.record(self.state.heap.mem(), number)))
     }
 
     /// The last check of a create, after which it cannot fail. `creates` is the parent's number of child creations, including this one.
-    fn reserve_name(&mut self, name: &str, parent: u32, creates: u32) -> ApplyResult<()> {
-        let (heap, root) = self.state.parts();
-        let record = root.nodes.extra(heap.mem(), parent).expect("the parent has a number");
-        match NodeOwner::of(record.owner) {
+    fn reserve_name(&mut self, name: &str, parent: &mut NodeExtra, creates: u32) -> ApplyResult<()> {
+        match NodeOwner::of(parent.owner) {
             NodeOwner::Session(_) => Err("parent is ephemeral"),
-            _ if creates != record.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
-            _ => root.nodes.reserve_name(heap, parent, name).then_some(()).ok_or("node already exists"),
+            _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
+            _ => parent.children.try_insert(&mut self.state.heap, name.as_bytes(), 0).then_some(()).ok_or("node already exists"),
         }
     }
 
     /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
     fn locate_after_quota_update(&self, location: NodeLocation, path: &str) -> ApplyResult<NodeLocation> {
-        if super::quota::is_stats(path) { self.find(path) } else { Ok(location) }
+        if super::quota::is_stats(path) { self.state.locate_existing(path).ok_or(MISSING) } else { Ok(location) }
     }
 
     /// Adds the node to its session's ephemeral nodes.
@@ -420,26 +478,30 @@ impl<'t> TxnApplier<'_, '_, 't> {
         root.sessions.own(heap, id, session, number, path);
     }
 
-    fn set_data(&mut self, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
-        let path = &*shown;
-        let (hashed, mut location) = (HashedPath::of(path), self.find_with_hints(path)?);
+    fn set_data(&mut self, target: &ChangePath<'_>, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
+        let path = target.node.path;
+        let (hashed, mut location) = (target.node, self.find(target)?);
         self.state.before_stat_change(location.handle, hashed);
         self.state.undigest_data(location, hashed);
         let node = self.state.node(location.handle).node();
-        let (old_bytes, new_bytes) = (u64::from(node.data_bytes()), data.map_or(0, <[u8]>::len) as u64);
         let fields = NodeHeader { mzxid: self.zxid, mtime_ms: self.time_ms, version, ..node.fields() };
-        let (heap, root) = self.state.parts();
-        root.nodes.rewrite(heap, &mut location, &fields, Some(data));
-        root.data_bytes = root.data_bytes - old_bytes + new_bytes;
+        let growth = self.state.replace_data(&mut location, path, &fields, data);
         self.state.digest_data(location, hashed, data);
         self.state.after_stat_change(location.handle, hashed);
-        self.record_change(ChangeKind::DataChanged, &shown, location);
-        self.state.count_in_quota(path, 0, new_bytes as i64 - old_bytes as i64);
+        if (version as u32).is_multiple_of(BUSY_PARENT_CHANGES) {
+            let (heap, root) = self.state.parts();
+            root.nodes.store_path(heap, root.nodes.numbered(heap.mem(), fields.parent), path::parent(path).unwrap_or(path));
+        }
+        if self.want.paths {
+            let (acl, parent_acl) = (AclId(fields.acl), self.state.numbered(fields.parent).acl_id());
+            self.out.changes.push(NodeChange { kind: ChangeKind::DataChanged, path: shown, acl, parent_acl });
+        }
+        self.state.count_in_quota(path, 0, growth);
         self.locate_after_quota_update(location, path)
     }
 
-    fn set_acl(&mut self, path: &'t str, acl: &ArchivedAclOption<'t>, aversion: i32) -> ApplyResult<NodeLocation> {
-        let (hashed, mut location) = (HashedPath::of(path), self.find(path)?);
+    fn set_acl(&mut self, target: &ChangePath<'_>, acl: &ArchivedAclOption<'t>, aversion: i32) -> ApplyResult<NodeLocation> {
+        let (hashed, mut location) = (target.node, self.find(target)?);
         let acl = self.intern(acl);
         self.state.before_stat_change(location.handle, hashed);
         let (heap, root) = self.state.parts();

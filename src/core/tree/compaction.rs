@@ -51,6 +51,7 @@ impl TreeState {
 
     /// Releases the empty chunks that are kept for future writes. Call when the server is idle.
     pub fn drop_spares(&mut self) {
+        self.heap.free_recent();
         self.heap.release_spare(0);
     }
 

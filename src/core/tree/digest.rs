@@ -3,7 +3,8 @@
 //! The items are each node's stat with its ACL, each node's data (except quota usage), and each session. Internal node numbers and ACL ids
 //! are excluded, so servers with different memory layouts agree. The digest detects bugs and memory corruption. It is not cryptographic.
 
-use super::nodes::{NodeExtra, NodeHeader};
+use super::block::NodeHeader;
+use super::nodes::NodeExtra;
 use super::path::HashedPath;
 use super::quota;
 use super::session::SessionRecord;

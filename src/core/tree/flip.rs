@@ -1,8 +1,8 @@
 //! Corrupts a node on purpose, for tests and the simulator.
 
 use super::TreeState;
+use super::block::NodeHeader;
 use super::heap::bytes_mut;
-use super::nodes::NodeHeader;
 use super::path::HashedPath;
 
 /// Where a bit flips.

@@ -11,8 +11,8 @@
 //! All `unsafe` code of the tree is here and in `memory`. Its soundness rests on three rules; the first two are checked on every access:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
-//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload or
-//!    a different object.
+//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload, its
+//!    old object or a different one.
 
 mod memory;
 
@@ -61,6 +61,10 @@ const LINE_WORDS: usize = 8;
 const PREFETCHED_WORDS_MAX: usize = 256;
 /// Prefetch distance, in objects, while freeing.
 const FREED_AHEAD: usize = 12;
+/// Limit on the recently freed slots of all size classes: about what a few large batches replace. Sanitizers must see every free.
+const RECENT_WORDS_MAX: usize = if cfg!(asan) { 0 } else { 16 * CHUNK_WORDS };
+/// Prefetch distance, in slots of one size class, while reusing them.
+const REUSED_AHEAD: usize = 2;
 /// End of a chunk's free list.
 const NO_SLOT: u16 = u16::MAX;
 
@@ -126,7 +130,7 @@ impl<'a> HeapRef<'a> {
     pub(super) fn prefetch_rest(self, handle: HeapHandle, lines: usize) {
         let words = self.words(handle).len();
         if words <= PREFETCHED_WORDS_MAX {
-            (lines..=words / LINE_WORDS).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
+            (lines..words / LINE_WORDS + 1).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
             self.prefetch_word(handle, words);
         }
     }
@@ -200,6 +204,10 @@ pub(super) struct Heap {
     chunks: Vec<HeapChunk>,
     /// Chunks with free slots, indexed by stride. Index 0 holds the chunks for large objects.
     available: Vec<Vec<u32>>,
+    /// Recently freed slots by stride, and their total size. Their chunks still count them as used. Most objects replace one of the same
+    /// size, and these stacks pass a slot on without reading it.
+    recent: Vec<Vec<HeapHandle>>,
+    recent_words: usize,
     /// Empty chunks: `spare` ones still have memory, `released` ones have released it.
     spare: VecDeque<u32>,
     released: Vec<u32>,
@@ -237,6 +245,8 @@ impl Heap {
             region: Arc::new(HeapRegion::reserve()),
             chunks: vec![none],
             available: vec![Vec::new(); SMALL_WORDS + 1],
+            recent: vec![Vec::new(); SMALL_WORDS + 1],
+            recent_words: 0,
             spare: VecDeque::new(),
             released: Vec::new(),
             building: 1,
@@ -308,12 +318,30 @@ impl Heap {
     }
 
     /// Allocates an object of at least `words` with arbitrary contents.
+    #[inline(always)]
     pub(super) fn alloc(&mut self, words: usize) -> HeapHandle {
         if words >= SMALL_WORDS {
             return self.alloc_large(words);
         }
-        let stride = stride(words + 1);
-        let handle = self.take(stride, false);
+        self.alloc_slot(stride(words + 1))
+    }
+
+    #[inline(always)]
+    fn alloc_slot(&mut self, stride: usize) -> HeapHandle {
+        let recent = &mut self.recent[stride];
+        let handle = match recent.pop() {
+            Some(handle) => {
+                let ahead = recent.get(recent.len().wrapping_sub(REUSED_AHEAD)).copied().unwrap_or(handle);
+                if stride > 2 * LINE_WORDS {
+                    self.mem().prefetch_for_write(ahead, 5)
+                } else {
+                    self.mem().prefetch_for_write(ahead, 3)
+                }
+                (self.recent_words, self.used_words) = (self.recent_words - stride, self.used_words + stride);
+                handle
+            }
+            None => self.take(stride, false),
+        };
         // SAFETY: the slot is `stride` words long and unreachable from any version.
         unsafe { *self.at(handle) = self.building << LEN_BITS | (stride as u64 & ((1 << LEN_BITS) - 1)) };
         handle
@@ -355,6 +383,7 @@ impl Heap {
         handle
     }
 
+    #[inline(never)]
     fn take(&mut self, stride: usize, large: bool) -> HeapHandle {
         let list = if large { 0 } else { stride };
         self.used_words += stride;
@@ -433,7 +462,7 @@ impl Heap {
     #[inline(never)]
     fn copy(&mut self, handle: HeapHandle, words: usize) -> HeapHandle {
         let len = self.mem().words(handle).len();
-        let new = self.alloc(words.max(len));
+        let new = if words <= len && len < SMALL_WORDS { self.alloc_slot(len + 1) } else { self.alloc(words.max(len)) };
         let (from, to) = self.pair(handle, new);
         to[..len].copy_from_slice(from);
         self.retire(handle);
@@ -441,14 +470,46 @@ impl Heap {
     }
 
     /// Retires an object that the version being built no longer reaches.
+    #[inline(always)]
     pub(super) fn retire(&mut self, handle: HeapHandle) {
         if self.is_new(handle) {
-            return self.free(handle);
+            if self.keep_for_reuse(handle).is_none() {
+                self.free(handle);
+            }
+            return;
         }
         self.garbage_words += self.mem().words(handle).len();
         self.versions.retire(handle);
     }
 
+    /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the length of its payload.
+    #[inline]
+    fn keep_for_reuse(&mut self, handle: HeapHandle) -> Option<usize> {
+        let chunk = &self.chunks[handle.0 as usize >> CHUNK_BITS];
+        let stride = usize::from(chunk.stride);
+        if chunk.large || chunk.closed || self.recent_words + stride > RECENT_WORDS_MAX {
+            return None;
+        }
+        if cfg!(debug_assertions) {
+            // SAFETY: the object is unreachable by rules 2 and 3 of this module.
+            unsafe { *self.at(handle) = EMPTY };
+        }
+        self.recent[stride].push(handle);
+        (self.recent_words, self.used_words) = (self.recent_words + stride, self.used_words - stride);
+        Some(stride - 1)
+    }
+
+    /// Returns the recently freed slots to their chunks.
+    pub(super) fn free_recent(&mut self) {
+        if self.recent_words > 0 {
+            self.used_words += std::mem::take(&mut self.recent_words);
+            for stride in 0..self.recent.len() {
+                std::mem::take(&mut self.recent[stride]).into_iter().for_each(|handle| self.free(handle));
+            }
+        }
+    }
+
+    #[inline(never)]
     fn free(&mut self, handle: HeapHandle) {
         let at = handle.0 as usize >> CHUNK_BITS;
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
@@ -520,6 +581,10 @@ impl Heap {
         self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
         self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
         while let Some(handle) = self.unreachable.pop() {
+            if let Some(words) = self.keep_for_reuse(handle) {
+                self.garbage_words -= words;
+                continue;
+            }
             if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
                 self.mem().prefetch_for_write(self.unreachable[ahead], 1);
             }
@@ -539,6 +604,7 @@ impl Heap {
         if self.freed_words < COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) && !(is_idle && self.awaits_idle) {
             return false;
         }
+        self.free_recent();
         self.freed_words = 0;
         let free_words = |at: usize| CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize;
         let is_sparse = |at: &usize| {

@@ -15,11 +15,11 @@
 
 mod acl;
 mod apply;
+mod block;
 mod compaction;
 mod digest;
 mod flip;
 mod heap;
-mod hints;
 pub(crate) mod index;
 #[cfg(test)]
 mod model;
@@ -27,6 +27,7 @@ mod multi;
 mod nodes;
 mod ordered;
 pub mod owner;
+mod parents;
 pub mod path;
 mod pinned;
 mod prefetch;
@@ -37,13 +38,14 @@ mod reap;
 mod removal;
 pub mod replacement;
 mod replay;
-mod run;
+mod resolve;
 mod scrub;
 mod search;
 mod session;
 pub(crate) mod slab;
 pub mod snapshot;
 mod table;
+mod totals;
 mod trie;
 mod versions;
 mod view;
@@ -53,9 +55,10 @@ pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
 pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
-pub(crate) use hints::ParentHints;
+pub(crate) use prefetch::TxnPrefetcher;
 pub use quota::{Quota, QuotaValues};
 pub use replay::LogReplayer;
+pub(crate) use resolve::ChangePath;
 pub use scrub::TreeDamage;
 pub(crate) use scrub::TreeScrub;
 pub use search::SearchResult;
@@ -64,15 +67,17 @@ pub use trie::TOGETHER as PREFETCHED_TOGETHER;
 pub use view::{NodeRef, TreeView};
 
 use acl::{AclLists, AclTable};
+use block::{NodeBlock, NodeHeader};
 use falconer_wire::zxid::Zxid;
 use heap::Heap;
-use nodes::{NodeHeader, NodeInit, NodeStore};
+use nodes::{NodeInit, NodeStore};
 use quota::Quotas;
 use reap::ReapIndex;
 use session::SessionStore;
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+use totals::SubtreeTotals;
 use view::TreeRoot;
 
 /// The mutable state that transactions are applied to. It is read through its [`TreeView`].
@@ -86,8 +91,9 @@ pub struct TreeState {
     long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
     compaction: Option<compaction::CompactionCursor>,
-    hints: ParentHints,
-    create_run: run::CreateRun,
+    parents: parents::OpenParents,
+    parent_numbers: resolve::ParentNumbers,
+    totals_writer: totals::TotalsWriter,
     pending_stats: digest::PendingStats,
     unindexed: replay::UnindexedNodes,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
@@ -116,7 +122,7 @@ impl TreeState {
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
         let open = state.acls.add_ref(AclId::OPEN);
         let (heap, root) = state.parts();
-        let node = NodeStore::store(heap, &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
+        let node = NodeBlock::store(heap, &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
         let mut top = root.nodes.location_of(node, path::ROOT);
         root.nodes.index(heap, top);
         assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
@@ -124,12 +130,17 @@ impl TreeState {
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
             let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
-            let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, path, data: Some(b"") };
+            let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, name: path::name(path), data: Some(b"") };
+            let totals = SubtreeTotals::of_node(path, 0);
+            if parent != nodes::ROOT {
+                state.add_to_totals(nodes::ROOT, totals, path);
+            }
             let (heap, root) = state.parts();
-            assert!(root.nodes.reserve_name(heap, parent, path::name(path)));
-            let (mut location, added) = root.nodes.create(heap, &init);
+            let mut siblings = root.nodes.record(heap.mem(), parent).children;
+            siblings.insert(heap, init.name.as_bytes(), 0);
+            let node = root.nodes.create(heap, &init, siblings, totals);
+            let mut location = root.nodes.location_of(node, path);
             root.nodes.index(heap, location);
-            root.nodes.count_above(heap, parent, added);
             root.data_bytes += path.len() as u64;
             match path {
                 "/zookeeper" => parent = root.nodes.number(heap, &mut location),
@@ -161,8 +172,15 @@ impl TreeState {
             data_bytes: 0,
             skipped: 0,
         };
-        let view = TreeView { reader: heap.own_reader(), acls, quotas: Quotas::new(seed), root, pinned: Default::default() };
-        let (reap, long_data, hints, create_run, pending_stats, unindexed) = Default::default();
+        let view = TreeView {
+            reader: heap.own_reader(),
+            acls,
+            quotas: Quotas::new(seed),
+            root,
+            totals: Default::default(),
+            pinned: Default::default(),
+        };
+        let (reap, long_data, parents, totals_writer, pending_stats, unindexed) = Default::default();
         TreeState {
             heap,
             view,
@@ -170,8 +188,9 @@ impl TreeState {
             reap,
             long_data,
             compaction: None,
-            hints,
-            create_run,
+            parents,
+            parent_numbers: Default::default(),
+            totals_writer,
             pending_stats,
             unindexed,
             admissions: BTreeMap::new(),
@@ -192,10 +211,11 @@ impl TreeState {
     /// Publishes the current state as an immutable view for any thread. This is cheap, but later changes copy the blocks they modify.
     pub fn publish(&mut self) -> Arc<TreeView> {
         self.settle();
-        let reader = self.heap.publish();
+        let (totals, reader) = (self.publish_totals(), self.heap.publish());
         self.view.pinned.bytes = self.heap.garbage_bytes();
         Arc::new(TreeView {
             reader,
+            totals,
             pinned: self.view.pinned.clone(),
             acls: self.view.acls.clone(),
             quotas: self.view.quotas.clone(),

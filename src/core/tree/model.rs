@@ -431,7 +431,7 @@ proptest! {
             for intent in intents.iter().flat_map(|intent| [intent, intent]) {
                 let Some((op, results, _)) = model.prepare(intent) else { continue };
                 let (batch, mut applied) = (batch_of(model.zxid, &op), ApplyOutput::default());
-                batch.txns().for_each(|txn| state.apply_unsettled(txn, &mut applied, ApplyOptions { results: true, paths: true }));
+                batch.txns().for_each(|txn| state.apply_unsettled(txn, &mut [], &mut applied, ApplyOptions { results: true, paths: true }));
                 prop_assert_eq!(applied.results, results);
             }
             let view = state.publish();

@@ -1,16 +1,23 @@
 //! Checks every change of a multi against the tree before the first one is applied, so that a multi is applied whole or not at all.
 //!
-//! The preconditions are those of `apply`. An overlay records the effect of earlier changes on the few fields that they read.
+//! The preconditions are those of `apply`. An overlay records the effect of earlier changes on the few fields that they read. Each path is
+//! looked up once, and `apply` continues from the result.
 
-use super::apply::ApplyResult;
+use super::apply::{ApplyResult, MISSING};
+use super::block::NONE;
+use super::nodes::{NodeExtra, NodeLocation};
 use super::owner::NodeOwner;
-use super::prefetch::{ChangePrefetcher, path_of};
+use super::path::{self, HashedPath};
 use super::view::MEMBERSHIP_VERSION;
-use super::{TreeState, path};
+use super::{ChangePath, TreeState};
 use falconer_wire::txn::ArchivedChange;
 use hashbrown::HashTable;
-use std::collections::BTreeSet;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+
+/// An overlay of up to this many nodes needs no allocation and no index.
+const SCANNED_NODES_MAX: usize = 16;
 
 /// The fields of a node that preconditions read.
 #[derive(Clone, Copy)]
@@ -18,112 +25,166 @@ struct NodeShape {
     is_ephemeral: bool,
     creates: u32,
     children: u32,
+    /// The numbers that the node and its parent have had since before the multi, or [`NONE`].
+    number: u32,
+    parent: u32,
 }
 
-struct ChangedNode<'t> {
+impl NodeShape {
+    #[inline]
+    fn at(state: &TreeState, location: NodeLocation) -> NodeShape {
+        let node = state.node(location.handle);
+        NodeShape::of(node.node().number(), node.node().parent(), &node.extra().unwrap_or_default())
+    }
+
+    #[inline]
+    fn of(number: u32, parent: u32, record: &NodeExtra) -> NodeShape {
+        NodeShape { is_ephemeral: session_of(record.owner).is_some(), creates: record.creates, children: record.count, number, parent }
+    }
+}
+
+struct CheckedNode<'t> {
     path: &'t str,
-    /// `None` if the node is deleted.
+    hash: u64,
+    /// `None` if the node does not exist.
     shape: Option<NodeShape>,
+}
+
+#[derive(Default)]
+struct DeletedSubtrees<'t> {
+    /// Below these roots, only the nodes in the overlay exist.
+    roots: BTreeSet<&'t str>,
+    /// The positions of the overlay's nodes that may exist, by path.
+    sorted: BTreeMap<&'t str, usize>,
+}
+
+impl<'t> DeletedSubtrees<'t> {
+    /// Notes the position of a node in the overlay, and returns whether it lies in a deleted subtree.
+    #[cold]
+    fn add(&mut self, path: &'t str, at: usize) -> bool {
+        self.sorted.insert(path, at);
+        std::iter::successors(Some(path), |&path| path::parent(path)).any(|ancestor| self.roots.contains(ancestor))
+    }
 }
 
 struct MultiCheck<'s, 't> {
     state: &'s TreeState,
-    /// The nodes that earlier changes created or deleted, and their parents, by the tree's keyed path hash.
-    changed: HashTable<ChangedNode<'t>>,
-    /// The paths in `changed`, in order. Sorting is expensive, so it starts only when a subtree is deleted.
-    sorted: Option<BTreeSet<&'t str>>,
-    /// The roots of deleted subtrees. Below them, only the nodes in `changed` exist.
-    cleared: BTreeSet<&'t str>,
+    /// The overlay: the nodes that earlier changes named, and their parents.
+    nodes: SmallVec<[CheckedNode<'t>; SCANNED_NODES_MAX]>,
+    /// The positions of the nodes beyond [`SCANNED_NODES_MAX`], by the tree's keyed hash.
+    index: HashTable<(u64, usize)>,
+    /// Sorting is expensive, so it starts only when a subtree is deleted.
+    deleted: Option<DeletedSubtrees<'t>>,
 }
 
 impl TreeState {
-    /// Returns the reason why one of the changes could not be applied after those before it.
-    pub(super) fn check_multi<'t>(&self, changes: &'t [ArchivedChange<'t>]) -> ApplyResult<()> {
-        // A single change checks its own preconditions before it has any effect.
-        if changes.len() < 2 {
-            return Ok(());
+    /// Returns the reason why a change could not be applied after those before it. Otherwise notes the parents' numbers in `paths`.
+    pub(super) fn check_multi<'t>(&self, changes: &[ArchivedChange<'_>], paths: &mut [ChangePath<'t>]) -> ApplyResult<()> {
+        let mut check = MultiCheck { state: self, nodes: SmallVec::new(), index: HashTable::new(), deleted: None };
+        for (index, change) in changes.iter().enumerate() {
+            self.prefetch_in_multi(paths, index);
+            paths[index].parent_number = check.change(change, &paths[index])?;
         }
-        let mut check =
-            MultiCheck { state: self, changed: HashTable::with_capacity(changes.len()), sorted: None, cleared: BTreeSet::new() };
-        let mut ahead = ChangePrefetcher::new(changes.iter().map(path_of));
-        changes.iter().try_for_each(|change| {
-            ahead.step(self);
-            check.change(change)
-        })
+        Ok(())
     }
 }
 
 impl<'t> MultiCheck<'_, 't> {
-    fn change(&mut self, change: &'t ArchivedChange<'t>) -> ApplyResult<()> {
+    /// Returns the [`NodeShape::parent`] of the changed node.
+    fn change(&mut self, change: &ArchivedChange<'_>, path: &ChangePath<'t>) -> ApplyResult<u32> {
         match change {
-            ArchivedChange::Create { path, owner, parent_creates, .. } => self.create(path, owner.to_native(), parent_creates.to_native()),
-            ArchivedChange::Delete { path, .. } if self.node(path)?.children > 0 => Err("node has children"),
-            ArchivedChange::Delete { path, .. } => self.delete(path),
-            ArchivedChange::DeleteTree { path, .. } => self.delete(path).map(|()| self.clear_below(path)),
+            ArchivedChange::Create { owner, parent_creates, .. } => self.create(path, owner.to_native(), parent_creates.to_native()),
+            ArchivedChange::Delete { .. } => self.delete(path, false),
+            ArchivedChange::DeleteTree { .. } => self.delete(path, true),
             ArchivedChange::SetData { path, version, .. } if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG => {
                 Err("setData uses the version reserved for the membership")
             }
-            ArchivedChange::SetData { path, .. } | ArchivedChange::SetAcl { path, .. } => self.node(path).map(drop),
-            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => Ok(()),
+            ArchivedChange::SetData { .. } | ArchivedChange::SetAcl { .. } => Ok(self.node(path, NONE).ok_or(MISSING)?.parent),
+            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => Ok(NONE),
         }
     }
 
-    fn node(&self, path: &str) -> ApplyResult<NodeShape> {
-        let mut ancestors = std::iter::successors(Some(path), |&path| path::parent(path));
-        let found = match self.changed.find(self.state.root.nodes.key(path), |changed| changed.path == path) {
-            Some(changed) => changed.shape,
-            None if !self.cleared.is_empty() && ancestors.any(|ancestor| self.cleared.contains(ancestor)) => None,
-            None => self.state.find(path).map(|node| {
-                let extra = node.extra().unwrap_or_default();
-                NodeShape { is_ephemeral: session_of(extra.owner).is_some(), creates: extra.creates, children: extra.count }
-            }),
+    /// Returns the node's entry in the overlay. If it has none, adds the result of `look_up`.
+    #[inline(always)]
+    fn entry(
+        &mut self,
+        HashedPath { path, hash }: HashedPath<'t>,
+        look_up: impl FnOnce(&TreeState) -> Option<NodeShape>,
+    ) -> &mut Option<NodeShape> {
+        let at = match self.nodes.iter().take(SCANNED_NODES_MAX).position(|node| node.hash == hash && node.path == path) {
+            Some(at) => at,
+            None if self.nodes.len() < SCANNED_NODES_MAX => self.nodes.len(),
+            None => self.indexed_position(path),
         };
-        found.ok_or("node does not exist")
-    }
-
-    fn set(&mut self, path: &'t str, shape: Option<NodeShape>) {
-        let nodes = self.state.root.nodes;
-        self.changed.entry(nodes.key(path), |other| other.path == path, |other| nodes.key(other.path)).insert(ChangedNode { path, shape });
-        if let Some(sorted) = &mut self.sorted {
-            sorted.insert(path);
+        let is_deleted = self.deleted.as_mut().is_some_and(|deleted| deleted.add(path, at));
+        if at == self.nodes.len() {
+            self.nodes.push(CheckedNode { path, hash, shape: if is_deleted { None } else { look_up(self.state) } });
         }
+        &mut self.nodes[at].shape
     }
 
-    fn create(&mut self, path: &'t str, owner: i64, creates: u32) -> ApplyResult<()> {
-        let parent_path = path::parent(path).filter(|_| !path.ends_with('/') && !path.starts_with("//")).ok_or("invalid path")?;
-        let (parent, session) = (self.node(parent_path)?, session_of(owner));
+    /// Returns the position that a node beyond the scanned ones has, or is about to get.
+    fn indexed_position(&mut self, path: &str) -> usize {
+        let (key, len) = (self.state.root.nodes.key(path), self.nodes.len());
+        self.index.entry(key, |(_, at)| self.nodes[*at].path == path, |(key, _)| *key).or_insert((key, len)).get().1
+    }
+
+    /// `parent` is the parent's number, or [`NONE`] if that is unknown.
+    fn node(&mut self, path: &ChangePath<'t>, parent: u32) -> &mut Option<NodeShape> {
+        self.entry(path.node, |state| state.locate(path, parent).map(|found| NodeShape::at(state, found)))
+    }
+
+    fn parent(&mut self, path: &ChangePath<'t>) -> ApplyResult<&mut NodeShape> {
+        let look_up = |state: &TreeState| match state.recent_parent(path.parent) {
+            Some((number, record)) => Some(NodeShape::of(number, record.parent, &record)),
+            None => state.locate_existing(path.parent.path).map(|found| NodeShape::at(state, found)),
+        };
+        self.entry(path.parent, look_up).as_mut().ok_or(MISSING)
+    }
+
+    fn create(&mut self, path: &ChangePath<'t>, owner: i64, creates: u32) -> ApplyResult<u32> {
+        let (session, state, parent) = (session_of(owner), self.state, self.parent(path)?);
         match () {
-            () if self.node(path).is_ok() => return Err("node already exists"),
             () if parent.is_ephemeral => return Err("parent is ephemeral"),
             () if creates != parent.creates.wrapping_add(1) => return Err("parent's child creation count does not match"),
-            () if session.is_some_and(|id| self.state.session(id).is_none()) => return Err("session does not exist"),
-            () => {}
+            () if session.is_some_and(|id| state.session(id).is_none()) => return Err("session does not exist"),
+            () => (parent.creates, parent.children) = (creates, parent.children + 1),
         }
-        self.set(parent_path, Some(NodeShape { creates, children: parent.children + 1, ..parent }));
-        self.set(path, Some(NodeShape { is_ephemeral: session.is_some(), creates: 0, children: 0 }));
-        Ok(())
+        let parent = parent.number;
+        match self.node(path, parent).replace(NodeShape { is_ephemeral: session.is_some(), creates: 0, children: 0, number: NONE, parent })
+        {
+            Some(_) => Err("node already exists"),
+            None => Ok(parent),
+        }
     }
 
-    fn delete(&mut self, path: &'t str) -> ApplyResult<()> {
-        self.node(path)?;
-        let parent_path = path::parent(path).filter(|_| !path::is_special(path)).ok_or("system node cannot be deleted")?;
-        let parent = self.node(parent_path)?;
-        let children = parent.children.checked_sub(1).ok_or("parent has no children")?;
-        self.set(parent_path, Some(NodeShape { children, ..parent }));
-        self.set(path, None);
-        Ok(())
+    fn delete(&mut self, path: &ChangePath<'t>, is_recursive: bool) -> ApplyResult<u32> {
+        if path::is_special(path.node.path) {
+            return Err("system node cannot be deleted");
+        }
+        let parent = self.parent(path)?;
+        parent.children = parent.children.checked_sub(1).ok_or(MISSING)?;
+        let parent = parent.number;
+        match self.node(path, parent).take().ok_or(MISSING)?.children {
+            0 => {}
+            _ if is_recursive => self.clear_below(path.node.path),
+            _ => return Err("node has children"),
+        }
+        Ok(parent)
     }
 
     fn clear_below(&mut self, top: &'t str) {
         // '0' follows '/'.
         let (from, to) = (format!("{top}/"), format!("{top}0"));
-        let sorted = self.sorted.get_or_insert_with(|| self.changed.iter().map(|changed| changed.path).collect());
-        while let Some(&below) = sorted.range::<str, _>((Bound::Included(&*from), Bound::Excluded(&*to))).next() {
+        let DeletedSubtrees { roots, sorted } = self.deleted.get_or_insert_with(|| DeletedSubtrees {
+            sorted: self.nodes.iter().map(|node| node.path).zip(0..).collect(),
+            ..DeletedSubtrees::default()
+        });
+        while let Some((&below, &at)) = sorted.range::<str, _>((Bound::Included(&*from), Bound::Excluded(&*to))).next() {
             sorted.remove(below);
-            let key = self.state.root.nodes.key(below);
-            self.changed.find_entry(key, |changed| changed.path == below).ok().expect("both collections hold the same paths").remove();
+            self.nodes[at].shape = None;
         }
-        self.cleared.insert(top);
+        roots.insert(top);
     }
 }
 

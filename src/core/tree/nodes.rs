@@ -1,20 +1,18 @@
 //! Storage of znodes in the heap.
 //!
-//! Each node is one immutable block that holds its stat, name and data. A lookup uses a keyed hash of the path and then verifies each
-//! component along the parents. Only a node that has had children, has an owner or has changed its ACL gets a number and a table record.
-//! Blocks move, so children refer to their parent by number.
+//! Each node is one immutable block. Only a node that has had children, has an owner or has changed its ACL also gets a number and a table
+//! record. Blocks move, so children refer to their parent by number.
 //!
-//! ```text
-//! block   czxid   ctime   parent | number << 32   data length | ACL << 32 | changed << 63
-//!         if changed: mzxid   mtime   version         name length u8 (255: a u32 follows)   name   data
-//! ```
+//! A lookup uses a keyed hash of the path, and then verifies the names along the parents up to the first one that stores its whole path.
+//! Busy parents do, so the cost of a lookup below them is independent of the depth.
+//!
 //! This module knows nothing of transactions. An operation that would break the tree's structure panics.
 
-use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
-use super::hints::ParentHints;
+use super::block::{NONE, NodeBlock, NodeHeader, is_path};
+use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::{BTreeIter, HeapBTree};
-use super::path;
 use super::table::{RECORD_WORDS, RecordTable};
+use super::totals::SubtreeTotals;
 use super::trie::{NODE_LINES, TOGETHER, Trie};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
@@ -23,147 +21,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The node number of `/`.
 pub(super) const ROOT: u32 = 0;
-/// The number of a node that has no record.
-pub(super) const NONE: u32 = u32::MAX;
-/// Data length that encodes null data.
-const NULL: u32 = u32::MAX;
-/// Flag: the node was modified after creation, so its block has the long header.
-const CHANGED: u64 = 1 << 63;
-const PLAIN_WORDS: usize = 4;
-const CHANGED_WORDS: usize = 7;
-/// Exclusive upper bound of ACL ids.
-const ACLS_MAX: u32 = 1 << 31;
-
-/// A znode's block in the heap.
-#[derive(Clone, Copy)]
-pub(super) struct NodeBlock<'a> {
-    words: &'a [u64],
-}
-
-/// The header fields of a node's block.
-#[derive(Clone, Copy)]
-pub(super) struct NodeHeader {
-    pub(super) czxid: Zxid,
-    pub(super) mzxid: Zxid,
-    pub(super) ctime_ms: i64,
-    pub(super) mtime_ms: i64,
-    pub(super) version: i32,
-    pub(super) acl: u32,
-    /// The parent's number.
-    pub(super) parent: u32,
-    /// The node's own number, or [`NONE`].
-    pub(super) number: u32,
-}
-
-impl NodeHeader {
-    pub(super) fn of(czxid: Zxid, ctime_ms: i64, acl: u32, parent: u32) -> NodeHeader {
-        NodeHeader { czxid, mzxid: czxid, ctime_ms, mtime_ms: ctime_ms, version: 0, acl, parent, number: NONE }
-    }
-
-    fn is_changed(&self) -> bool {
-        self.mzxid != self.czxid || self.mtime_ms != self.ctime_ms || self.version != 0
-    }
-
-    fn relations(&self) -> u64 {
-        u64::from(self.parent) | u64::from(self.number) << 32
-    }
-
-    fn words(&self) -> usize {
-        if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }
-    }
-
-    /// Writes the header and returns the rest of the block, which holds the length-prefixed name and the data.
-    fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
-        assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
-        let sizes = u64::from(data.map_or(NULL, |d| d.len() as u32)) | u64::from(self.acl) << 32;
-        let plain = [self.czxid.0, self.ctime_ms as u64, self.relations(), sizes];
-        if !self.is_changed() {
-            out[..PLAIN_WORDS].copy_from_slice(&plain);
-            return bytes_mut(&mut out[PLAIN_WORDS..]);
-        }
-        let [czxid, ctime_ms, relations, sizes] = plain;
-        let changes = [self.mzxid.0, self.mtime_ms as u64, u64::from(self.version as u32)];
-        out[..CHANGED_WORDS].copy_from_slice(&[czxid, ctime_ms, relations, sizes | CHANGED, changes[0], changes[1], changes[2]]);
-        bytes_mut(&mut out[CHANGED_WORDS..])
-    }
-}
-
-impl<'a> NodeBlock<'a> {
-    #[inline]
-    pub(super) fn at(mem: HeapRef<'a>, handle: HeapHandle) -> NodeBlock<'a> {
-        NodeBlock { words: mem.words(handle) }
-    }
-
-    fn is_changed(self) -> bool {
-        self.words[3] & CHANGED != 0
-    }
-
-    #[inline]
-    pub(super) fn fields(self) -> NodeHeader {
-        let [czxid, ctime_ms, _, sizes] = *self.words.first_chunk().expect("every block has a header");
-        let fields = NodeHeader { number: self.number(), ..NodeHeader::of(Zxid(czxid), ctime_ms as i64, self.acl(), self.parent()) };
-        if sizes & CHANGED == 0 {
-            return fields;
-        }
-        let [.., mzxid, mtime_ms, version] = *self.words.first_chunk::<CHANGED_WORDS>().expect("a modified node has the long header");
-        NodeHeader { mzxid: Zxid(mzxid), mtime_ms: mtime_ms as i64, version: version as i32, ..fields }
-    }
-
-    /// Whether the header, the name and the data lie within the block. Only memory corruption makes this false.
-    pub(super) fn is_well_formed(self) -> bool {
-        let has_header = self.words.len() > PLAIN_WORDS && (!self.is_changed() || self.words.len() > CHANGED_WORDS);
-        has_header && self.name_range().end + self.data_bytes() as usize <= self.rest().len()
-    }
-
-    pub(super) fn parent(self) -> u32 {
-        self.words[2] as u32
-    }
-
-    pub(super) fn number(self) -> u32 {
-        (self.words[2] >> 32) as u32
-    }
-
-    pub(super) fn acl(self) -> u32 {
-        (self.words[3] >> 32) as u32 & (ACLS_MAX - 1)
-    }
-
-    /// Returns the bytes after the header: the length-prefixed name and the data.
-    fn rest(self) -> &'a [u8] {
-        bytes(&self.words[if self.is_changed() { CHANGED_WORDS } else { PLAIN_WORDS }..])
-    }
-
-    /// Returns the range of the name within `rest`.
-    #[inline]
-    fn name_range(self) -> std::ops::Range<usize> {
-        let rest = self.rest();
-        match rest[0] {
-            255 => 5..5 + u32::from_le_bytes(rest[1..5].try_into().expect("four bytes")) as usize,
-            len => 1..1 + len as usize,
-        }
-    }
-
-    /// The last component of the node's path; empty for the root.
-    #[inline]
-    pub(super) fn name_bytes(self) -> &'a [u8] {
-        &self.rest()[self.name_range()]
-    }
-
-    #[inline]
-    pub(super) fn name(self) -> &'a str {
-        text::of(self.name_bytes()).expect("names are UTF-8")
-    }
-
-    #[inline]
-    pub(super) fn data(self) -> Option<&'a [u8]> {
-        let (len, start) = (self.words[3] as u32, self.name_range().end);
-        (len != NULL).then(|| &self.rest()[start..start + len as usize])
-    }
-
-    /// Returns the data length, or 0 for null data.
-    pub(super) fn data_bytes(self) -> u32 {
-        if self.words[3] as u32 == NULL { 0 } else { self.words[3] as u32 }
-    }
-}
+/// A parent stores its whole path once it has had this many children, or a child has had this many versions.
+pub(super) const BUSY_PARENT_CHANGES: u32 = 32;
+/// A longer path is never stored.
+const STORED_PATH_BYTES_MAX: usize = 1024;
 
 /// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
 #[inline(always)]
@@ -173,37 +34,6 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
         8..=16 => one.first_chunk::<8>() == other.first_chunk() && one.last_chunk::<8>() == other.last_chunk(),
         17..=32 => one.first_chunk::<16>() == other.first_chunk() && one.last_chunk::<16>() == other.last_chunk(),
         _ => one == other,
-    }
-}
-
-/// Totals over a set of nodes. Only `weight` may wrap.
-#[derive(Clone, Copy, Default)]
-pub(super) struct SubtreeTotals {
-    pub(super) nodes: u32,
-    /// See [`path::weight`].
-    pub(super) weight: u32,
-    pub(super) data_bytes: u64,
-}
-
-impl SubtreeTotals {
-    pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
-        SubtreeTotals { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
-    }
-
-    pub(super) fn plus(self, other: SubtreeTotals) -> SubtreeTotals {
-        SubtreeTotals {
-            nodes: self.nodes.strict_add(other.nodes),
-            weight: self.weight.wrapping_add(other.weight),
-            data_bytes: self.data_bytes.strict_add(other.data_bytes),
-        }
-    }
-
-    fn minus(self, other: SubtreeTotals) -> SubtreeTotals {
-        SubtreeTotals {
-            nodes: self.nodes.strict_sub(other.nodes),
-            weight: self.weight.wrapping_sub(other.weight),
-            data_bytes: self.data_bytes.strict_sub(other.data_bytes),
-        }
     }
 }
 
@@ -218,7 +48,7 @@ pub(super) struct NodeExtra {
     pub(super) aversion: i32,
     /// Current number of children.
     pub(super) count: u32,
-    /// Totals over all descendants.
+    /// Totals over all descendants, without the changes that are still deferred: see [`super::totals`].
     pub(super) below: SubtreeTotals,
     /// Names of the children.
     pub(super) children: HeapBTree<false>,
@@ -228,6 +58,7 @@ pub(super) struct NodeExtra {
 }
 
 impl NodeExtra {
+    #[inline(always)]
     fn read(words: &[u64]) -> NodeExtra {
         NodeExtra {
             pzxid: Zxid(words[0]),
@@ -242,6 +73,7 @@ impl NodeExtra {
         }
     }
 
+    #[inline(always)]
     fn words(&self) -> [u64; RECORD_WORDS] {
         [
             self.pzxid.0,
@@ -260,7 +92,7 @@ impl NodeExtra {
 pub(super) struct NodeInit<'a> {
     pub(super) head: NodeHeader,
     pub(super) owner: i64,
-    pub(super) path: &'a str,
+    pub(super) name: &'a str,
     pub(super) data: Option<&'a [u8]>,
 }
 
@@ -300,15 +132,19 @@ impl NodeStore {
         self.extras.numbers()
     }
 
-    /// Prefetches the nodes for up to [`TOGETHER`] keys.
-    pub(super) fn prefetch(self, mem: HeapRef<'_>, keys: &[u64]) {
-        self.index.prefetch(mem, keys);
+    /// Prefetches the nodes for up to [`TOGETHER`] keys. Returns for each key the block that it probably has, or the null handle.
+    pub(super) fn prefetch(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
+        self.index.prefetch(mem, keys)
+    }
+
+    /// Prefetches the records of up to [`TOGETHER`] numbered nodes.
+    pub(super) fn prefetch_records(&self, mem: HeapRef<'_>, numbers: &[u32]) {
+        self.extras.prefetch(mem, numbers);
     }
 
     /// Like `prefetch`, but also prefetches the nodes' records and ancestors.
     pub(super) fn prefetch_with_ancestors(self, mem: HeapRef<'_>, keys: &[u64]) {
-        self.prefetch(mem, keys);
-        let nodes = keys.iter().filter_map(|key| self.index.find(mem, *key, |_| true)).map(|handle| NodeBlock::at(mem, handle));
+        let nodes = self.prefetch(mem, keys).into_iter().filter(|handle| !handle.is_none()).map(|handle| NodeBlock::at(mem, handle));
         self.prefetch_ancestors(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
     }
 
@@ -319,7 +155,7 @@ impl NodeStore {
         while numbers.len() > 1 {
             self.extras.prefetch(mem, &numbers);
             for number in &mut numbers {
-                let extra = NodeExtra::read(self.extras.get(mem, *number));
+                let extra = self.record(mem, *number);
                 mem.prefetch(extra.node, 2);
                 if extra.count > 0 {
                     mem.prefetch(extra.children.top, 1);
@@ -331,13 +167,19 @@ impl NodeStore {
     }
 
     /// Returns the keyed hash of a path.
-    pub(super) fn key(self, path: impl AsRef<[u8]>) -> u64 {
+    pub(super) fn key(&self, path: impl AsRef<[u8]>) -> u64 {
         xxh3_64_with_seed(path.as_ref(), self.seed)
     }
 
-    #[inline]
-    pub(super) fn extra(self, mem: HeapRef<'_>, number: u32) -> Option<NodeExtra> {
-        (number != NONE).then(|| NodeExtra::read(self.extras.get(mem, number)))
+    /// Returns the record of a node that has a number.
+    #[inline(always)]
+    pub(super) fn record(&self, mem: HeapRef<'_>, number: u32) -> NodeExtra {
+        NodeExtra::read(self.extras.get(mem, number))
+    }
+
+    #[inline(always)]
+    pub(super) fn extra(&self, mem: HeapRef<'_>, number: u32) -> Option<NodeExtra> {
+        if number == NONE { None } else { Some(self.record(mem, number)) }
     }
 
     /// Changes the record of a node that has a number.
@@ -350,29 +192,13 @@ impl NodeStore {
     }
 
     #[inline]
-    pub(super) fn find(self, mem: HeapRef<'_>, path: &str) -> Option<NodeLocation> {
-        let key = self.key(path);
-        self.index.find(mem, key, |handle| self.is_at(mem, handle, path)).map(|handle| NodeLocation { handle, key })
+    pub(super) fn find(&self, mem: HeapRef<'_>, path: &str) -> Option<NodeLocation> {
+        self.find_keyed(mem, path, self.key(path))
     }
 
-    /// Like [`NodeStore::find`], but faster for a path whose parent is among the `hints`, to which it adds that parent.
     #[inline]
-    pub(super) fn find_with_hints(self, mem: HeapRef<'_>, path: &str, hints: &mut ParentHints) -> Option<NodeLocation> {
-        let key = self.key(path);
-        let is_it = |handle| {
-            let node = NodeBlock::at(mem, handle);
-            let (name, parent) = (node.name_bytes(), node.parent());
-            let Some((prefix, last)) = path.len().checked_sub(name.len()).map(|at| path.as_bytes().split_at(at)) else { return false };
-            if let Some(known) = hints.get(parent) {
-                return known.len() == prefix.len() && is_same(known, prefix) && is_same(last, name);
-            }
-            let is_at = self.is_at(mem, handle, path);
-            if is_at {
-                hints.insert(parent, prefix);
-            }
-            is_at
-        };
-        self.index.find(mem, key, is_it).map(|handle| NodeLocation { handle, key })
+    pub(super) fn find_keyed(&self, mem: HeapRef<'_>, path: &str, key: u64) -> Option<NodeLocation> {
+        self.index.find(mem, key, |handle| self.is_at(mem, handle, path)).map(|handle| NodeLocation { handle, key })
     }
 
     /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
@@ -402,31 +228,36 @@ impl NodeStore {
     }
 
     /// Returns the location of a child that is known to exist. `key` is the keyed hash of its path.
-    pub(super) fn child(self, mem: HeapRef<'_>, parent: u32, name: &str, key: u64) -> NodeLocation {
+    pub(super) fn child(&self, mem: HeapRef<'_>, parent: u32, name: &str, key: u64) -> NodeLocation {
+        self.find_child(mem, parent, name, key).expect("a listed child is indexed")
+    }
+
+    #[inline]
+    pub(super) fn find_child(&self, mem: HeapRef<'_>, parent: u32, name: &str, key: u64) -> Option<NodeLocation> {
         let is_it = |node: NodeBlock<'_>| node.parent() == parent && node.name_bytes() == name.as_bytes();
-        NodeLocation {
-            handle: self.index.find(mem, key, |handle| is_it(NodeBlock::at(mem, handle))).expect("a listed child is indexed"),
-            key,
-        }
+        self.index.find(mem, key, |handle| is_it(NodeBlock::at(mem, handle))).map(|handle| NodeLocation { handle, key })
     }
 
     /// Returns the block of the node with this number.
     #[inline]
-    pub(super) fn numbered(self, mem: HeapRef<'_>, number: u32) -> HeapHandle {
-        NodeExtra::read(self.extras.get(mem, number)).node
+    pub(super) fn numbered(&self, mem: HeapRef<'_>, number: u32) -> HeapHandle {
+        self.record(mem, number).node
     }
 
     #[inline(always)]
-    fn parent_node<'a>(self, mem: HeapRef<'a>, node: NodeBlock<'a>) -> NodeBlock<'a> {
+    fn parent_node<'a>(&self, mem: HeapRef<'a>, node: NodeBlock<'a>) -> NodeBlock<'a> {
         NodeBlock::at(mem, self.numbered(mem, node.parent()))
     }
 
     /// Returns whether the node has this path, comparing components from last to first. The root has an empty name and is its own parent.
     #[inline]
-    fn is_at(self, mem: HeapRef<'_>, handle: HeapHandle, path: &str) -> bool {
+    pub(super) fn is_at(&self, mem: HeapRef<'_>, handle: HeapHandle, path: &str) -> bool {
         let (mut node, mut rest) = (NodeBlock::at(mem, handle), path.as_bytes());
         loop {
-            let name = node.name_bytes();
+            let name = node.label();
+            if is_path(name) {
+                return name.len() == rest.len() && is_same(name, rest);
+            }
             let Some(slash) = rest.len().checked_sub(name.len() + 1) else { return false };
             if rest[slash] != b'/' || !is_same(&rest[slash + 1..], name) {
                 return false;
@@ -455,30 +286,13 @@ impl NodeStore {
         }
     }
 
-    /// Stores a node's block without linking it to a parent or adding it to the index.
-    pub(super) fn store(heap: &mut Heap, fields: &NodeHeader, name: &str, data: Option<&[u8]>) -> HeapHandle {
-        let data_bytes = data.map_or(0, <[u8]>::len);
-        assert!(data_bytes < NULL as usize, "data is far below 4 GiB");
-        let name_start = if name.len() < 255 { 1 } else { 5 };
-        let name_end = name_start + name.len();
-        let words = fields.words() + (name_end + data_bytes).div_ceil(8);
-        let handle = heap.alloc_holding(words, 8 * fields.words() + name_end, data.unwrap_or_default());
-        let rest = fields.write(heap.words_mut(handle), data);
-        rest[0] = name.len().min(255) as u8;
-        if name_start > 1 {
-            rest[1..name_start].copy_from_slice(&(name.len() as u32).to_le_bytes());
-        }
-        rest[name_start..name_end].copy_from_slice(name.as_bytes());
-        handle
-    }
-
     /// Gives a stored node an assigned `number` that has no node, in place of any that it has.
     pub(super) fn renumber(&mut self, heap: &mut Heap, node: HeapHandle, number: u32) {
         let fields = NodeBlock::at(heap.mem(), node).fields();
         let plain = NodeExtra { pzxid: fields.czxid, node, parent: fields.parent, ..NodeExtra::default() };
         let record = self.extra(heap.mem(), fields.number).inspect(|_| self.extras.remove(heap, fields.number)).unwrap_or(plain);
         self.change_extra(heap, number, |extra| *extra = record);
-        heap.words_mut(node)[2] = NodeHeader { number, ..fields }.relations();
+        NodeBlock::set_number(heap, node, number);
     }
 
     /// Returns the location of a stored node that has this path.
@@ -505,64 +319,32 @@ impl NodeStore {
         self.len = entries.len() as u64;
     }
 
-    /// Adds a name to the child list of `parent`, for [`NodeStore::create`]. Returns false and changes nothing if it is taken.
-    pub(super) fn reserve_name(&mut self, heap: &mut Heap, parent: u32, name: &str) -> bool {
-        let before = NodeExtra::read(self.extras.get(heap.mem(), parent)).children;
-        let mut children = before;
-        let is_new = children.try_insert(heap, name.as_bytes(), 0);
-        if children != before {
-            self.change_extra(heap, parent, |extra| extra.children = children);
+    /// Creates a node. `siblings` is the parent's child list, to which the caller has added the name. The caller must also index the node,
+    /// and add its `totals` to the parent's ancestors.
+    #[inline]
+    pub(super) fn create(&mut self, heap: &mut Heap, init: &NodeInit<'_>, siblings: HeapBTree<false>, totals: SubtreeTotals) -> HeapHandle {
+        let &NodeInit { ref head, owner, name, data } = init;
+        let node = NodeBlock::store(heap, head, name, data);
+        if owner != 0 {
+            let record = NodeExtra { pzxid: head.czxid, owner, node, parent: head.parent, ..NodeExtra::default() };
+            let number = self.extras.insert(heap, record.words());
+            NodeBlock::set_number(heap, node, number);
         }
-        is_new
-    }
-
-    /// Creates a node whose name is reserved. The caller must index the node, and pass the totals to [`NodeStore::count_above`].
-    pub(super) fn create(&mut self, heap: &mut Heap, init: &NodeInit<'_>) -> (NodeLocation, SubtreeTotals) {
-        let NodeInit { head, owner, path, data } = init;
-        let (name, parent, mut number) = (path::name(path), head.parent, NONE);
-        if *owner != 0 {
-            number = self.add_extra(heap, HeapHandle::NONE, head);
-        }
-        let handle = NodeStore::store(heap, &NodeHeader { number, ..*head }, name, *data);
-        if *owner != 0 {
-            self.change_extra(heap, number, |extra| (extra.owner, extra.node) = (*owner, handle));
-        }
-        let new = SubtreeTotals::of_node(path, data.map_or(0, <[u8]>::len));
-        self.change_extra(heap, parent, |extra| {
-            (extra.count, extra.pzxid) = (extra.count + 1, head.czxid);
-            (extra.creates, extra.below) = (extra.creates.wrapping_add(1), extra.below.plus(new));
+        self.change_extra(heap, head.parent, |extra| {
+            (extra.children, extra.count, extra.pzxid) = (siblings, extra.count + 1, head.czxid);
+            (extra.creates, extra.below) = (extra.creates.wrapping_add(1), extra.below.plus(totals));
         });
-        (self.location_of(handle, path), new)
+        node
     }
 
-    /// Adds the totals of new children of `parent` to its ancestors.
-    pub(super) fn count_above(&mut self, heap: &mut Heap, parent: u32, added: SubtreeTotals) {
-        if parent != ROOT {
-            let above = NodeExtra::read(self.extras.get(heap.mem(), parent)).parent;
-            self.update_ancestors(heap, above, |below| below.plus(added), |_| ());
-        }
-    }
-
-    /// Applies `change` to the parent's record, and `recount` to the descendant totals of the parent and all its ancestors.
-    fn update_ancestors(
-        &mut self,
-        heap: &mut Heap,
-        parent: u32,
-        recount: impl Fn(SubtreeTotals) -> SubtreeTotals,
-        change: impl FnOnce(&mut NodeExtra),
-    ) {
-        let grow = |extra: &mut NodeExtra| {
-            extra.below = recount(extra.below);
-            extra.parent
-        };
-        let (mut number, mut next) = (parent, ROOT);
-        self.change_extra(heap, parent, |extra| {
-            change(extra);
-            next = grow(extra);
-        });
-        while number != ROOT {
-            number = next;
-            self.change_extra(heap, number, |extra| next = grow(extra));
+    /// Stores the whole path in the block of an indexed parent, if that shortens lookups. This moves the block.
+    #[cold]
+    pub(super) fn store_path(&mut self, heap: &mut Heap, old: HeapHandle, path: &str) {
+        let node = NodeBlock::at(heap.mem(), old);
+        if node.parent() != ROOT && !is_path(node.label()) && path.len() <= STORED_PATH_BYTES_MAX {
+            let (fields, data) = (node.fields(), node.data().map(<[u8]>::to_vec));
+            let new = NodeBlock::store(heap, &fields, path, data.as_deref());
+            self.replace_block(heap, &mut self.location_of(old, path), fields.number, new);
         }
     }
 
@@ -582,30 +364,19 @@ impl NodeStore {
         self.extras.insert(heap, NodeExtra { pzxid: fields.czxid, node, parent: fields.parent, ..NodeExtra::default() }.words())
     }
 
-    /// Replaces the node's block. If `data` is `None`, the existing data is kept.
+    /// Replaces the node's block. If `data` is `None`, the existing data is kept. Otherwise the caller must update the subtree totals.
     pub(super) fn rewrite(&mut self, heap: &mut Heap, location: &mut NodeLocation, fields: &NodeHeader, data: Option<Option<&[u8]>>) {
-        let (old, now) = (location.handle, NodeBlock::at(heap.mem(), location.handle));
-        let (room, name_end) = (now.words.len(), now.name_range().end);
-        let data_bytes = data.map_or(now.data_bytes() as usize, |data| data.map_or(0, <[u8]>::len));
-        let grown_bytes = data_bytes as i64 - i64::from(now.data_bytes());
-        let words = fields.words() + (name_end + data_bytes).div_ceil(8);
-        // Keep the block size stable under small changes of the data, so that later rewrites can reuse the freed slot.
-        let words = if words <= room && words > room / 2 { room } else { words };
-        let handle = heap.alloc_holding(words, 8 * fields.words() + name_end, data.flatten().unwrap_or_default());
-        let (from, to) = heap.pair(old, handle);
-        let from = NodeBlock { words: from };
-        let kept_bytes = if data.is_some() { name_end } else { name_end + data_bytes };
-        fields.write(to, data.unwrap_or_else(|| from.data()))[..kept_bytes].copy_from_slice(&from.rest()[..kept_bytes]);
-        self.index.replace(heap, location.key, old, handle);
-        if fields.number != NONE {
-            self.change_extra(heap, fields.number, |extra| extra.node = handle);
+        let new = NodeBlock::copy(heap, location.handle, fields, data);
+        self.replace_block(heap, location, fields.number, new);
+    }
+
+    #[inline(always)]
+    fn replace_block(&mut self, heap: &mut Heap, location: &mut NodeLocation, number: u32, new: HeapHandle) {
+        self.index.replace(heap, location.key, location.handle, new);
+        if number != NONE {
+            self.change_extra(heap, number, |extra| extra.node = new);
         }
-        if grown_bytes != 0 && fields.number != ROOT {
-            let recount = |below: SubtreeTotals| SubtreeTotals { data_bytes: below.data_bytes.strict_add_signed(grown_bytes), ..below };
-            self.update_ancestors(heap, fields.parent, recount, |_| ());
-        }
-        heap.retire(old);
-        location.handle = handle;
+        heap.retire(std::mem::replace(&mut location.handle, new));
     }
 
     /// Compacts the part of the tree that starts at `at`. Returns the numbers of its nodes and the start of the next part, or `None` after
@@ -631,7 +402,7 @@ impl NodeStore {
         if fields.number != NONE && self.extras.any_block_on_path(heap.mem(), fields.number, |block| heap.is_closed(block)) {
             self.extras.get_mut(heap, fields.number);
         }
-        let mut siblings = NodeExtra::read(self.extras.get(heap.mem(), fields.parent)).children;
+        let mut siblings = self.record(heap.mem(), fields.parent).children;
         if fields.number != ROOT && siblings.any_block_on_path(heap.mem(), &name, |block| heap.is_closed(block)) {
             siblings.make_path_mut(heap, &name);
             self.change_extra(heap, fields.parent, |extra| extra.children = siblings);
@@ -640,24 +411,24 @@ impl NodeStore {
     }
 
     /// Unlinks children from their parent; this is fastest in name order. `gone` totals the children and their descendants, and `zxid` is
-    /// that of the deletion.
+    /// that of the deletion. The caller must subtract `gone` from the parent's ancestors.
     pub(super) fn unlink_children<'n>(
         &mut self,
         heap: &mut Heap,
-        parent: u32,
+        (parent, record): (u32, &NodeExtra),
         names: impl ExactSizeIterator<Item = &'n str>,
         gone: SubtreeTotals,
         zxid: Zxid,
     ) {
-        let NodeExtra { mut children, count, .. } = NodeExtra::read(self.extras.get(heap.mem(), parent));
+        let NodeExtra { mut children, count, .. } = *record;
         let count = count - names.len() as u32;
         if count == 0 {
             children.clear(heap);
         } else {
             children.remove(heap, names);
         }
-        let recount = |below: SubtreeTotals| below.minus(gone);
-        self.update_ancestors(heap, parent, recount, |extra| {
+        self.change_extra(heap, parent, |extra| {
+            extra.below = extra.below.plus(gone.negated());
             (extra.children, extra.count, extra.pzxid) = (children, count, extra.pzxid.max(zxid));
         });
     }

@@ -13,10 +13,13 @@
 //! are removed.
 
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
+use falconer_wire::jute;
 use smallvec::SmallVec;
 
 /// A block splits when its entries would exceed this size.
 const BLOCK_BYTES: usize = 240;
+/// Cache lines that a full block touches.
+const BLOCK_LINES: usize = 5;
 /// A block with fewer entries never splits, which keeps the height logarithmic for keys of any length.
 const SPLIT_ENTRIES_MIN: usize = 8;
 /// Minimum length of a long key, and the marker byte for one.
@@ -45,6 +48,8 @@ struct BTreeEntry<'a> {
 struct BTreeBlock<'a> {
     mem: HeapRef<'a>,
     entries: &'a [u8],
+    /// The entries and the spare capacity after them.
+    padded: &'a [u8],
     last: usize,
     level: u8,
     /// True if each entry has a value.
@@ -89,12 +94,32 @@ fn put(out: &mut [u8], key: &[u8], object: HeapHandle, value: Option<u64>) {
     }
 }
 
-/// Returns `one < other`. Most keys differ in their first eight bytes, which avoids a call to `memcmp`.
-#[inline]
-fn is_less(one: &[u8], other: &[u8]) -> bool {
-    match (one.first_chunk(), other.first_chunk()) {
-        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a) < u64::from_be_bytes(*b),
-        _ => one < other,
+/// A key with its first sixteen bytes as a zero-padded number, which decides most comparisons.
+#[derive(Clone, Copy)]
+struct SearchKey<'k> {
+    bytes: &'k [u8],
+    prefix: u128,
+}
+
+/// By length, the bits of a [`SearchKey::prefix`] that belong to the key.
+const PREFIX_MASKS: [u128; 17] = {
+    let (mut masks, mut len) = ([0; 17], 1);
+    while len < masks.len() {
+        masks[len] = u128::MAX << (128 - 8 * len);
+        len += 1;
+    }
+    masks
+};
+
+impl SearchKey<'_> {
+    #[inline(always)]
+    fn of(bytes: &[u8]) -> SearchKey<'_> {
+        let head = &bytes[..bytes.len().min(16)];
+        let (high, low) = match head.first_chunk().zip(head.last_chunk()) {
+            Some((first, last)) => (u64::from_be_bytes(*first), u64::from_be_bytes(*last).unbounded_shl(128 - 8 * head.len() as u32)),
+            None => (head.iter().rev().fold(0, |high, byte| high >> 8 | u64::from(*byte) << 56), 0),
+        };
+        SearchKey { bytes, prefix: u128::from(high) << 64 | u128::from(low) }
     }
 }
 
@@ -110,7 +135,7 @@ impl<'a> BTreeBlock<'a> {
         let mask = (1 << OFFSET_BITS) - 1;
         let (level, len) = ((words[0] >> (2 * OFFSET_BITS)) as u8, (words[0] & mask) as usize);
         let last = (words[0] >> OFFSET_BITS & mask) as usize;
-        BTreeBlock { mem, entries: &bytes(&words[1..])[..len], last, level, valued: VALUED || level > 0 }
+        BTreeBlock { mem, entries: &bytes(&words[1..])[..len], padded: bytes(&words[1..]), last, level, valued: VALUED || level > 0 }
     }
 
     #[inline(always)]
@@ -143,35 +168,48 @@ impl<'a> BTreeBlock<'a> {
         if self.level > 0 { first } else { shortest_separator(last, first) }
     }
 
+    /// Returns whether the entry at `at` is less than `key`, or with `OR_EQUAL` not greater, and the offset after its key.
+    #[inline(always)]
+    fn precedes<const OR_EQUAL: bool>(&self, at: usize, key: SearchKey<'_>) -> (bool, usize) {
+        if let Some(&[len @ ..LONG, ref head @ ..]) = self.padded[at..].first_chunk::<17>() {
+            let prefix = u128::from_be_bytes(*head) & PREFIX_MASKS[usize::from(len).min(16)];
+            if prefix != key.prefix {
+                return (prefix < key.prefix, at + 1 + usize::from(len));
+            }
+        }
+        let own = self.entry(at).key;
+        (if OR_EQUAL { own <= key.bytes } else { own < key.bytes }, at + entry_bytes(own, false))
+    }
+
     /// Returns the offset of the first entry not less than `key`, or the end of the block.
+    #[inline(always)]
     fn seek(&self, key: &[u8]) -> usize {
-        if self.entries.is_empty() || is_less(self.entry(self.last).key, key) {
+        let (key, mut at) = (SearchKey::of(key), 0);
+        if self.entries.is_empty() || self.precedes::<false>(self.last, key).0 {
             return self.entries.len();
         }
-        let mut at = 0;
-        loop {
-            let entry = self.entry(at);
-            if !is_less(entry.key, key) {
-                return at;
-            }
-            at = entry.next;
+        while at < self.last
+            && let (true, end) = self.precedes::<false>(at, key)
+        {
+            at = end + if self.valued { 8 } else { 0 };
         }
+        at
     }
 
     /// Returns the offset of the entry of an inner block whose subtree covers `key`.
+    #[inline(always)]
     fn below(&self, key: &[u8]) -> usize {
-        let last = self.entry(self.last);
-        if self.last == 0 || !is_less(key, last.key) {
+        let key = SearchKey::of(key);
+        if self.last == 0 || self.precedes::<true>(self.last, key).0 {
             return self.last;
         }
         let (mut at, mut next) = (0, self.entry(0).next);
-        loop {
-            let entry = self.entry(next);
-            if is_less(key, entry.key) {
-                return at;
-            }
-            (at, next) = (next, entry.next);
+        while next < self.last
+            && let (true, end) = self.precedes::<true>(next, key)
+        {
+            (at, next) = (next, end + 8);
         }
+        at
     }
 
     /// Returns the split offset of a full block: the middle, or the end if keys are being appended in ascending order.
@@ -335,6 +373,55 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 }
 
 impl HeapBTree<false> {
+    /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so that the cache misses overlap.
+    pub(super) fn prefetch(mem: HeapRef<'_>, mut searches: &mut [(HeapBTree<false>, &[u8])]) {
+        searches.iter().for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES));
+        while !searches.is_empty() {
+            let mut left = 0;
+            for at in 0..searches.len() {
+                let (set, key) = searches[at];
+                let block = BTreeBlock::read::<false>(mem, set.top);
+                if block.level > 0 {
+                    let top = HeapHandle::of(block.entry(block.below(key)).value);
+                    mem.prefetch(top, BLOCK_LINES);
+                    searches[left] = (HeapBTree { top }, key);
+                    left += usize::from(block.level > 1);
+                }
+            }
+            searches = &mut searches[..left];
+        }
+    }
+
+    /// Appends the keys of a non-empty set as jute strings. Stops early, and returns false, once `out` is longer than `len_max`.
+    pub(super) fn encode_keys(self, mem: HeapRef<'_>, out: &mut Vec<u8>, len_max: usize) -> bool {
+        /// Short keys are copied with this fixed length, which needs no call.
+        const COPIED: usize = 24;
+        let (block, mut at) = (BTreeBlock::read::<false>(mem, self.top), 0);
+        if block.level > 0 {
+            let children = || block.starts().map(|at| HeapBTree::<false> { top: HeapHandle::of(block.entry(at).value) });
+            children().for_each(|child| mem.prefetch(child.top, BLOCK_LINES));
+            return children().all(|child| child.encode_keys(mem, out, len_max));
+        }
+        // A non-empty key grows to at most 2.5 times its entry.
+        let (mut padded, mut strings, mut end) = ([0; 256 + COPIED], [0; 3 * BLOCK_BYTES + COPIED], 0);
+        if block.entries.len() <= BLOCK_BYTES {
+            padded[..block.entries.len()].copy_from_slice(block.entries);
+            while let len @ 1..=COPIED = usize::from(padded[at]) {
+                let string = strings[end..].first_chunk_mut::<{ 4 + COPIED }>().expect("the buffer has room for all keys");
+                string[..4].copy_from_slice(&(len as u32).to_be_bytes());
+                string[4..].copy_from_slice(&padded[at % 256 + 1..][..COPIED]);
+                (at, end) = (at + 1 + len, end + 4 + len);
+            }
+            out.extend_from_slice(&strings[..end]);
+        }
+        while at < block.entries.len() && out.len() <= len_max {
+            let BTreeEntry { key, next, .. } = block.entry(at);
+            jute::write_buffer(out, Some(key));
+            at = next;
+        }
+        out.len() <= len_max
+    }
+
     /// Builds a set from distinct keys in ascending order.
     pub(super) fn of_sorted<'k>(heap: &mut Heap, keys: impl Iterator<Item = &'k [u8]>) -> HeapBTree<false> {
         let (mut blocks, mut level) = (fill_level(heap, 0, keys.map(|key| (key, None))), 0);

@@ -6,6 +6,7 @@
 pub use falconer_wire::path::{ROOT, validate};
 
 use falconer_wire::limits::REMOVE_NODES_MAX;
+use falconer_wire::text;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The node that holds the ensemble's membership.
@@ -30,27 +31,42 @@ pub(super) struct HashedPath<'p> {
 }
 
 impl<'p> HashedPath<'p> {
+    pub(super) const EMPTY: HashedPath<'static> = HashedPath { path: "", hash: 0 };
+
     pub(super) fn of(path: &'p str) -> HashedPath<'p> {
         HashedPath { path, hash: hash(path) }
     }
 }
 
-fn last_slash(path: &str) -> Option<usize> {
-    memchr::memrchr(b'/', path.as_bytes())
+/// Sets the top bit of each byte that is a slash, and clears all other bits.
+#[inline(always)]
+fn slashes(word: &[u8; 8]) -> u64 {
+    const LOW_BITS: u64 = u64::from_le_bytes([0x7f; 8]);
+    let other = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'/'; 8]);
+    !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS)
+}
+
+/// Most names are too short to gain from wider vectors.
+#[inline]
+pub(crate) fn last_slash(mut path: &[u8]) -> Option<usize> {
+    while let Some((before, word)) = path.split_last_chunk() {
+        match slashes(word) {
+            0 => path = before,
+            found => return Some(before.len() + found.ilog2() as usize / 8),
+        }
+    }
+    path.iter().rposition(|byte| *byte == b'/')
 }
 
 /// Returns the parent path (`/` for `/a`), or `None` for the root and for a string without a slash.
+#[inline]
 pub fn parent(path: &str) -> Option<&str> {
-    match last_slash(path) {
-        Some(0) if path.len() > 1 => Some(ROOT),
-        Some(0) | None => None,
-        Some(at) => Some(&path[..at]),
-    }
+    last_slash(path.as_bytes()).filter(|_| path.len() > 1).map(|at| &path[..at.max(1)])
 }
 
 /// The last component: `b` for `/a/b`, empty for the root.
 pub fn name(path: &str) -> &str {
-    last_slash(path).map_or(path, |at| &path[at + 1..])
+    last_slash(path.as_bytes()).map_or(path, |at| &path[at + 1..])
 }
 
 /// Returns whether `path` is `ancestor` or one of its descendants.
@@ -67,23 +83,39 @@ pub fn weight(path: &str) -> u32 {
     (1 + (path.len() + 16 * levels(path)) / 256).min(WEIGHT_MAX) as u32
 }
 
-/// Counts the slashes, eight bytes at a time. Most paths are too short to gain from wider vectors.
+/// Counts the slashes.
 pub fn levels(path: &str) -> usize {
-    const ONES: u64 = u64::from_ne_bytes([1; 8]);
-    const LOW_BITS: u64 = 0x7f * ONES;
-    let in_word = |word: &[u8; 8]| {
-        let other = u64::from_ne_bytes(*word) ^ (u64::from(b'/') * ONES);
-        // Sets 1 in each zero byte. The multiplication sums the bytes into the top one.
-        let zeros = !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS) >> 7;
-        (zeros.wrapping_mul(ONES) >> 56) as usize
-    };
-    let (words, rest) = path.as_bytes().as_chunks();
-    words.iter().map(in_word).sum::<usize>() + rest.iter().filter(|byte| **byte == b'/').count()
+    count_slashes(path.as_bytes())
+}
+
+/// Counts in sixteen lanes, which compiles to vector instructions. The last chunk may overlap the previous one.
+#[inline]
+pub(crate) fn count_slashes(path: &[u8]) -> usize {
+    const TAIL: &[u8; 32] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01\x01";
+    let Some(last) = path.last_chunk::<16>().filter(|_| path.len() < 256) else { return memchr::memchr_iter(b'/', path).count() };
+    let (chunks, rest) = path.as_chunks::<16>();
+    let mut lanes: [u8; 16] = std::array::from_fn(|lane| u8::from(last[lane] == b'/') & TAIL[rest.len() + lane]);
+    for chunk in chunks {
+        lanes = std::array::from_fn(|lane| lanes[lane] + u8::from(chunk[lane] == b'/'));
+    }
+    lanes.iter().sum::<u8>().into()
 }
 
 /// Returns the suffix of a sequential node: the parent's number of child creations, formatted as Java's `%010d`.
 pub fn sequential_suffix(creates: i32) -> String {
     format!("{creates:010}")
+}
+
+/// Returns the path of a sequential node: `prefix` and the parent's number of child creations in ten digits.
+pub(crate) fn sequential(prefix: &str, mut creates: u32) -> String {
+    let mut digits = [b'0'; 10];
+    for digit in digits.iter_mut().rev() {
+        (*digit, creates) = (b'0' + (creates % 10) as u8, creates / 10);
+    }
+    let mut path = String::with_capacity(prefix.len() + digits.len());
+    path.push_str(prefix);
+    path.push_str(text::of(&digits).expect("digits are ASCII"));
+    path
 }
 
 #[cfg(test)]
@@ -104,6 +136,7 @@ mod tests {
         let path = "/a//.0/\u{af}\u{2f80}/////////long-name/b/ä";
         for (end, _) in path.char_indices() {
             assert_eq!(levels(&path[..end]), path[..end].matches('/').count());
+            assert_eq!(last_slash(&path.as_bytes()[..end]), path[..end].rfind('/'));
         }
     }
 
@@ -115,6 +148,7 @@ mod tests {
 
     #[test]
     fn suffixes_look_like_javas() {
+        assert_eq!([42, u32::MAX].map(|creates| sequential("/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
         assert_eq!(
             [0, 42, i32::MAX, -1, i32::MIN].map(sequential_suffix),
             ["0000000000", "0000000042", "2147483647", "-000000001", "-2147483648"]

@@ -3,9 +3,13 @@
 //! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time waiting for memory. Prefetching is only a
 //! hint and never affects results.
 
-use super::trie::TOGETHER;
-use super::{TreeState, TreeView};
+use super::block::{NONE, NodeBlock};
+use super::ordered::HeapBTree;
+use super::trie::{NODE_LINES, TOGETHER};
+use super::{ChangePath, TreeState, TreeView, path};
+use falconer_wire::request::scan::NodeWrite;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
+use smallvec::SmallVec;
 
 /// Trees with fewer nodes fit in a core's caches and are not prefetched.
 const NODES_MIN: usize = 2000;
@@ -15,12 +19,15 @@ pub struct PathPrefetcher<'v> {
     view: &'v TreeView,
     keys: [u64; TOGETHER],
     len: usize,
+    /// The number of parents among the keys, and the key of the last.
+    parents: usize,
+    last_parent: u64,
 }
 
 impl TreeView {
     /// Returns a prefetcher, or `None` if the tree is too small to benefit.
     pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
-        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher { view: self, keys: [0; TOGETHER], len: 0 })
+        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher { view: self, keys: [0; TOGETHER], len: 0, parents: 0, last_parent: 0 })
     }
 }
 
@@ -28,7 +35,29 @@ impl PathPrefetcher<'_> {
     /// Adds a path, which need not be valid.
     #[inline]
     pub fn add(&mut self, path: &[u8]) {
-        self.keys[self.len] = self.view.root.nodes.key(path);
+        self.add_key(self.view.root.nodes.key(path));
+    }
+
+    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in the cache.
+    #[inline]
+    pub(crate) fn add_write(&mut self, op: i32, body: &[u8]) {
+        for write in NodeWrite::all(op, body).take(TOGETHER) {
+            if !write.is_sequential {
+                self.add(write.path);
+            }
+            if write.changes_parent() {
+                let key = self.view.root.nodes.key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
+                if std::mem::replace(&mut self.last_parent, key) != key {
+                    self.parents += 1;
+                    self.add_key(key);
+                }
+            }
+        }
+    }
+
+    #[inline]
+    fn add_key(&mut self, key: u64) {
+        self.keys[self.len] = key;
         self.len += 1;
         if self.len == TOGETHER {
             self.flush();
@@ -38,7 +67,12 @@ impl PathPrefetcher<'_> {
     fn flush(&mut self) {
         // A single lookup has no other cache misses to overlap with.
         if let keys @ [_, _, ..] = &self.keys[..std::mem::take(&mut self.len)] {
-            self.view.root.nodes.prefetch(self.view.reader.mem(), keys);
+            let (nodes, mem) = (&self.view.root.nodes, self.view.reader.mem());
+            let found = nodes.prefetch(mem, keys);
+            if std::mem::take(&mut self.parents) > 1 {
+                let numbers = found.iter().filter(|node| !node.is_none()).map(|node| NodeBlock::at(mem, *node).number());
+                nodes.prefetch_records(mem, &numbers.filter(|number| *number != NONE).collect::<SmallVec<[u32; TOGETHER]>>());
+            }
         }
     }
 }
@@ -49,9 +83,88 @@ impl Drop for PathPrefetcher<'_> {
     }
 }
 
-/// Prefetches the nodes for a sequence of changes.
+/// Prepares the paths of a sequence of transactions in groups, and prefetches what applying them reads.
+pub(crate) struct TxnPrefetcher<'t, I: Iterator> {
+    /// The changes of each transaction that has not been prefetched yet.
+    upcoming: std::iter::Peekable<I>,
+    paths: [ChangePath<'t>; TOGETHER],
+    /// The number of paths of each transaction in the group that is not applied yet, last first, and the position of the next path.
+    counts: SmallVec<[u8; TOGETHER]>,
+    next: usize,
+}
+
+impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
+    pub fn new(txns: I) -> Self {
+        TxnPrefetcher { upcoming: txns.peekable(), paths: [ChangePath::EMPTY; TOGETHER], counts: SmallVec::new(), next: 0 }
+    }
+
+    /// Call before applying each transaction. Returns the paths of its changes, or none for a long multi.
+    #[inline]
+    pub fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
+        if self.counts.is_empty() {
+            self.prepare_group(state);
+        }
+        let count = self.counts.pop().map_or(0, usize::from);
+        self.next += count;
+        &mut self.paths[self.next - count..self.next]
+    }
+
+    fn prepare_group(&mut self, state: &TreeState) {
+        let mut len = 0;
+        while let Some(changes) = self.upcoming.next_if(|changes| len + changes.len() <= TOGETHER && self.counts.len() < TOGETHER) {
+            for change in changes {
+                (self.paths[len], len) = (ChangePath::of(state, change), len + 1);
+            }
+            self.counts.push(changes.len() as u8);
+        }
+        if self.counts.is_empty() {
+            self.upcoming.next();
+        }
+        self.counts.reverse();
+        self.next = 0;
+        state.prefetch_changes(&self.paths[..len]);
+    }
+}
+
+impl TreeState {
+    /// Call before each change of a multi. A [`TxnPrefetcher`] covers only short ones.
+    #[inline]
+    pub(super) fn prefetch_in_multi(&self, paths: &[ChangePath<'_>], index: usize) {
+        if paths.len() > TOGETHER && index.is_multiple_of(TOGETHER) {
+            self.prefetch_changes(&paths[index..paths.len().min(index + TOGETHER)]);
+        }
+    }
+
+    /// Prefetches the nodes of up to [`TOGETHER`] changes. For creates and deletes, also prefetches the parents and their child lists.
+    fn prefetch_changes(&self, paths: &[ChangePath<'_>]) {
+        if paths.len() < 2 || self.node_count() < NODES_MIN {
+            return;
+        }
+        let (nodes, mem) = (&self.root.nodes, self.heap.mem());
+        let (mut keys, mut numbers, mut searches) = ([0; TOGETHER], [NONE; TOGETHER], [(HeapBTree::default(), &[][..]); TOGETHER]);
+        let (mut parents, mut last_parent) = (0, 0);
+        for (path, key) in paths.iter().zip(&mut keys) {
+            *key = path.key;
+            if path.has_parent() && std::mem::replace(&mut last_parent, path.parent.hash) != path.parent.hash {
+                (numbers[parents], searches[parents].1) = (self.parent_numbers.guess(path.parent), path.name().as_bytes());
+                parents += 1;
+            }
+        }
+        nodes.prefetch_records(mem, &numbers[..parents]);
+        nodes.prefetch(mem, &keys[..paths.len()]);
+        let mut lists = 0;
+        for (at, number) in numbers[..parents].iter().enumerate() {
+            let record = nodes.record(mem, *number);
+            mem.prefetch(record.node, NODE_LINES);
+            searches[lists] = (record.children, searches[at].1);
+            lists += usize::from(record.count > 0);
+        }
+        HeapBTree::prefetch(mem, &mut searches[..lists]);
+    }
+}
+
+/// The prefetcher of the library's API. It covers only the nodes of single changes.
 pub struct ChangePrefetcher<I> {
-    /// Paths of the changes that have not been prefetched yet.
     upcoming: I,
     position: usize,
 }
@@ -59,32 +172,24 @@ pub struct ChangePrefetcher<I> {
 impl TreeState {
     /// Returns a prefetcher for the transactions of one batch.
     pub fn ahead<'t, I: Iterator<Item = &'t ArchivedTxn<'t>>>(txns: I) -> ChangePrefetcher<impl Iterator<Item = Option<&'t str>>> {
-        ChangePrefetcher::new(txns.map(|txn| if let ArchivedOp::Change(change) = &txn.op { path_of(change) } else { None }))
+        use ArchivedChange::{Create, Delete, SetData};
+        let upcoming = txns.map(|txn| match &txn.op {
+            ArchivedOp::Change(Create { path, .. } | Delete { path, .. } | SetData { path, .. }) => Some(&**path),
+            _ => None,
+        });
+        ChangePrefetcher { upcoming, position: 0 }
     }
 }
 
 impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
-    pub(super) fn new(paths: I) -> ChangePrefetcher<I> {
-        ChangePrefetcher { upcoming: paths, position: 0 }
-    }
-
-    /// Call before applying each change.
+    /// Call before applying each transaction.
     pub fn step(&mut self, state: &TreeState) {
         if self.position.is_multiple_of(TOGETHER) {
-            let paths = self.upcoming.by_ref().take(TOGETHER).flatten();
-            match state.prefetch() {
-                Some(mut prefetch) => paths.for_each(|path| prefetch.add(path.as_bytes())),
-                None => paths.for_each(drop),
+            let mut prefetch = state.prefetch();
+            for path in self.upcoming.by_ref().take(TOGETHER).flatten() {
+                prefetch.iter_mut().for_each(|prefetch| prefetch.add(path.as_bytes()));
             }
         }
         self.position += 1;
-    }
-}
-
-/// Returns the path to prefetch for a change, if any.
-pub(super) fn path_of<'t>(change: &'t ArchivedChange<'t>) -> Option<&'t str> {
-    match change {
-        ArchivedChange::Create { path, .. } | ArchivedChange::Delete { path, .. } | ArchivedChange::SetData { path, .. } => Some(path),
-        _ => None,
     }
 }

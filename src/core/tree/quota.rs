@@ -21,6 +21,7 @@ const STATS: &str = "/zookeeper_stats";
 const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns the subtree that the quota node `path` applies to, if `path` ends in `name` (which includes its slash). `None` for `/`.
+#[inline]
 fn subtree<'a>(path: &'a str, name: &str) -> Option<&'a str> {
     let below = path.strip_prefix(QUOTA_ROOT)?.strip_suffix(name)?;
     below.starts_with('/').then_some(below)
@@ -175,6 +176,7 @@ impl Quotas {
     }
 
     /// Returns the innermost quota that covers `path`.
+    #[inline]
     fn covering(&self, path: &str) -> Option<(&str, &QuotaNodes)> {
         if self.is_empty() {
             return None;
@@ -207,13 +209,15 @@ impl TreeView {
 
 impl TreeState {
     /// Adds a change in node count and data bytes at `path` to the usage of the innermost quota.
+    #[inline]
     pub(super) fn count_in_quota(&mut self, path: &str, nodes: i64, bytes: i64) {
         if let Some((_, root)) = self.quotas.covering(path) {
-            self.count_now(&mut PendingQuotaUsage { stats: Some(root.stats.clone()), nodes, bytes });
+            self.add_usage(&root.stats.clone(), nodes, bytes);
         }
     }
 
     /// Like `count_in_quota`, but accumulates consecutive changes under the same quota in `uncounted`.
+    #[inline]
     pub(super) fn count_later(&mut self, uncounted: &mut PendingQuotaUsage, path: &str, nodes: i64, bytes: i64) {
         let Some((_, root)) = self.quotas.covering(path) else { return };
         if !uncounted.stats.as_ref().is_some_and(|stats| Arc::ptr_eq(stats, &root.stats)) {
@@ -225,29 +229,32 @@ impl TreeState {
     }
 
     /// Writes the accumulated changes to the stats node, which moves its block.
+    #[inline]
     pub(super) fn count_now(&mut self, uncounted: &mut PendingQuotaUsage) {
-        let PendingQuotaUsage { stats, nodes, bytes } = std::mem::take(uncounted);
-        let Some(location) = stats.and_then(|stats| self.locate_existing(&stats)) else { return };
+        if let PendingQuotaUsage { stats: Some(stats), nodes, bytes } = std::mem::take(uncounted) {
+            self.add_usage(&stats, nodes, bytes);
+        }
+    }
+
+    fn add_usage(&mut self, stats: &str, nodes: i64, bytes: i64) {
+        let Some(location) = self.locate_existing(stats) else { return };
         let Some(mut sums) = self.node(location.handle).data().and_then(QuotaValues::parse) else { return };
         // Clients can write any number to a stats node, so the sums may wrap.
         sums.count = sums.count.wrapping_add(nodes);
         sums.bytes = sums.bytes.wrapping_add(bytes);
-        self.set_stats(location, &sums);
+        self.set_stats(location, stats, &sums);
     }
 
     /// Initializes a newly created stats node with the usage of its subtree. Does nothing for other nodes.
     pub(super) fn recount(&mut self, location: NodeLocation, stats: &str) {
         let Some(top) = subtree(stats, STATS) else { return };
-        self.settle();
+        self.write_totals();
         let (count, bytes) = self.find(top).map_or((0, 0), |node| (1 + i64::from(node.descendants()), node.subtree_bytes() as i64));
-        self.set_stats(location, &QuotaValues { count, bytes, ..QuotaValues::NONE });
+        self.set_stats(location, stats, &QuotaValues { count, bytes, ..QuotaValues::NONE });
     }
 
-    fn set_stats(&mut self, mut location: NodeLocation, sums: &QuotaValues) {
-        let (text, node) = (sums.to_string(), self.node(location.handle).node());
-        let (fields, old_bytes) = (node.fields(), u64::from(node.data_bytes()));
-        let (heap, root) = self.parts();
-        root.nodes.rewrite(heap, &mut location, &fields, Some(Some(text.as_bytes())));
-        root.data_bytes = root.data_bytes - old_bytes + text.len() as u64;
+    fn set_stats(&mut self, mut location: NodeLocation, stats: &str, sums: &QuotaValues) {
+        let fields = self.node(location.handle).node().fields();
+        self.replace_data(&mut location, stats, &fields, Some(sums.to_string().as_bytes()));
     }
 }

@@ -4,12 +4,15 @@
 //! quotas are updated once for many nodes. The order of deletion depends only on the paths, never on memory layout, so every server fires
 //! events in the same order.
 
+use super::ChangePath;
 use super::apply::{ApplyResult, ChangeKind, NodeChange, TxnApplier};
-use super::nodes::{NodeLocation, SubtreeTotals};
+use super::block::NONE;
+use super::nodes::{NodeLocation, ROOT};
 use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::quota::{self, PendingQuotaUsage};
 use super::session::OwnedEphemeral;
+use super::totals::SubtreeTotals;
 use super::trie::TOGETHER;
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -42,32 +45,32 @@ pub(super) struct Removal<'a, 's, 'o, 't> {
 
 impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     pub(super) fn new(step: &'a mut TxnApplier<'s, 'o, 't>) -> Self {
-        step.state.settle_creates();
         Removal { step, pending: Vec::new(), uncounted: PendingQuotaUsage::default(), owned: SmallVec::new(), ends_session: false }
     }
 
     /// Removes a node without children.
-    pub(super) fn node(mut self, path: &'t str) -> ApplyResult<()> {
+    pub(super) fn node(&mut self, path: &ChangePath<'t>) -> ApplyResult<()> {
         let (location, parent) = self.find(path)?;
         if self.step.state.node(location.handle).num_children() > 0 {
             return Err("node has children");
         }
-        let gone = self.remove_node(Cow::Borrowed(path), location);
-        self.unlink_siblings(parent, 1, gone);
+        let gone = self.remove_node(path.node.hash, Cow::Borrowed(path.node.path), location);
+        self.unlink_siblings(parent, path.parent, 1, gone);
         self.finish();
         Ok(())
     }
 
     /// Removes a subtree, children before parents. Avoids recursion because only the path length limits the depth.
-    pub(super) fn subtree(mut self, top: &str) -> ApplyResult<()> {
+    pub(super) fn subtree(mut self, top: &ChangePath<'_>) -> ApplyResult<()> {
         let (location, parent) = self.find(top)?;
+        self.step.state.write_totals();
         self.step.out.changes.reserve(1 + self.step.state.node(location.handle).descendants() as usize);
-        self.pending.push(PendingDelete { path: top.into(), parent, progress: DeleteProgress::Prefetched });
+        self.pending.push(PendingDelete { path: top.node.path.into(), parent, progress: DeleteProgress::Prefetched });
         let mut gone = SubtreeTotals::default();
         while let Some((target, location)) = self.next() {
             let node = self.step.state.node(location.handle);
             if target.progress == DeleteProgress::ChildrenQueued || node.num_children() == 0 {
-                gone = gone.plus(self.remove_node(Cow::Owned(target.path), location));
+                gone = gone.plus(self.remove_node(path::hash(&target.path), Cow::Owned(target.path), location));
                 continue;
             }
             let (from, parent) = (self.pending.len(), node.node().number());
@@ -77,7 +80,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             self.pending.push(PendingDelete { progress: DeleteProgress::ChildrenQueued, ..target });
             self.pending[from..].reverse();
         }
-        self.unlink_siblings(parent, 1, gone);
+        self.unlink_siblings(parent, top.parent, 1, gone);
         self.finish();
         Ok(())
     }
@@ -94,17 +97,18 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         self.pending.sort_by(|one, other| other.path.cmp(&one.path));
         let (mut siblings, mut gone) = (0, SubtreeTotals::default());
         while let Some((PendingDelete { path, parent, .. }, location)) = self.next() {
-            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(Cow::Owned(path), location)));
-            if self.pending.last().is_none_or(|next| next.parent != parent) {
-                self.unlink_siblings(parent, std::mem::take(&mut siblings), std::mem::take(&mut gone));
+            let above = path::parent(&path).filter(|_| self.pending.last().is_none_or(|next| next.parent != parent)).map(str::to_owned);
+            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(path::hash(&path), Cow::Owned(path), location)));
+            if let Some(above) = above {
+                self.unlink_siblings(parent, HashedPath::of(&above), std::mem::take(&mut siblings), std::mem::take(&mut gone));
             }
         }
         self.finish();
     }
 
     /// Returns the location and parent number of a node that a transaction deletes.
-    fn find(&self, path: &str) -> ApplyResult<(NodeLocation, u32)> {
-        if path::is_special(path) {
+    fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<(NodeLocation, u32)> {
+        if path::is_special(path.node.path) {
             return Err("system node cannot be deleted");
         }
         let location = self.step.find(path)?;
@@ -135,9 +139,9 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Removes a node that has no children left, without unlinking it from its parent.
-    fn remove_node(&mut self, path: Cow<'t, str>, location: NodeLocation) -> SubtreeTotals {
+    fn remove_node(&mut self, hash: u64, path: Cow<'t, str>, location: NodeLocation) -> SubtreeTotals {
         let state = &mut *self.step.state;
-        let (hashed, node) = (HashedPath::of(&path), state.node(location.handle));
+        let (hashed, node) = (HashedPath { path: &path, hash }, state.node(location.handle));
         let (acl, parent_acl) = (node.acl_id(), state.numbered(node.node().parent()).acl_id());
         let (number, gone) = (node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
         if let NodeOwner::Session(session) = NodeOwner::of(node.owner()) {
@@ -145,10 +149,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             if !self.ends_session {
                 self.owned.push(OwnedEphemeral { session, number, weight: gone.weight });
             }
+        } else if number != NONE {
+            state.release_totals_of(number);
         }
         state.before_stat_change(location.handle, hashed);
         state.undigest_data(location, hashed);
-        state.hints.remove(number);
         let (heap, root) = state.parts();
         root.nodes.remove(heap, location);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
@@ -160,21 +165,24 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Unlinks the last `siblings` deleted nodes from `parent`. `gone` totals them and their descendants.
-    fn unlink_siblings(&mut self, parent: u32, siblings: usize, gone: SubtreeTotals) {
+    fn unlink_siblings(&mut self, parent: u32, above: HashedPath<'_>, siblings: usize, gone: SubtreeTotals) {
         let TxnApplier { state, out, zxid, .. } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        let above = HashedPath::of(path::parent(&siblings[0].path).expect("the root is never deleted"));
-        let handle = state.view.root.nodes.numbered(state.heap.mem(), parent);
-        state.before_stat_change(handle, above);
+        let (record, name_at) = (state.root.nodes.record(state.heap.mem(), parent), if parent == ROOT { 1 } else { above.path.len() + 1 });
+        state.open_parent(parent, &record, above);
         let (heap, root) = state.parts();
-        root.nodes.unlink_children(heap, parent, siblings.iter().map(|sibling| path::name(&sibling.path)), gone, *zxid);
-        state.after_stat_change(handle, above);
+        root.nodes.unlink_children(heap, (parent, &record), siblings.iter().map(|sibling| &sibling.path[name_at..]), gone, *zxid);
+        if parent != ROOT {
+            state.add_to_totals(record.parent, gone.negated(), above.path);
+        }
     }
 
-    fn finish(mut self) {
+    fn finish(&mut self) {
         self.step.state.count_now(&mut self.uncounted);
-        let (heap, root) = self.step.state.parts();
-        root.sessions.disown(heap, &mut self.owned);
+        if !self.owned.is_empty() {
+            let (heap, root) = self.step.state.parts();
+            root.sessions.disown(heap, &mut self.owned);
+        }
         if !self.step.want.paths {
             self.step.out.changes.clear();
         }

@@ -5,7 +5,7 @@
 //! sets fetch a missing node from the collected entries. Any other change to nodes first completes the index.
 
 use super::nodes::NodeLocation;
-use super::prefetch::{ChangePrefetcher, path_of};
+use super::prefetch::TxnPrefetcher;
 use super::{ApplyOptions, ApplyOutput, TreeState, path, trie};
 use falconer_wire::batch::Batch;
 use falconer_wire::txn::{ArchivedChange, ArchivedOp, ArchivedTxn};
@@ -101,18 +101,18 @@ impl LogReplayer {
             state.complete_index();
         }
         let prefetches_creates = state.unindexed.entries.len() < ENTRIES_PREFETCHED_MAX;
-        let mut ahead = ChangePrefetcher::new(batch.txns().map(|txn| match &txn.op {
-            ArchivedOp::Change(change) if prefetches_creates || !matches!(change, ArchivedChange::Create { .. }) => path_of(change),
-            _ => None,
+        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| match &txn.op {
+            ArchivedOp::Change(ArchivedChange::Create { .. }) if !prefetches_creates => &[],
+            _ => txn.changes(),
         }));
         let mut output = ApplyOutput::default();
         for txn in batch.txns() {
-            ahead.step(state);
+            let paths = ahead.step(state);
             state.unindexed.is_open = state.tolerates_unindexed(txn);
             if !state.unindexed.is_open {
                 state.complete_index();
             }
-            state.apply_unsettled(txn, &mut output, ApplyOptions::default());
+            state.apply_unsettled(txn, paths, &mut output, ApplyOptions::default());
         }
     }
 

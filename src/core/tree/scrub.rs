@@ -4,7 +4,8 @@
 //! path index and the child lists lead to the same nodes. It validates the lengths and numbers in a node before using them, so that a
 //! corrupt node is reported. A corrupt heap handle or B-tree block can still crash the process.
 
-use super::nodes::{NONE, NodeBlock, ROOT};
+use super::block::{NONE, NodeBlock, is_path};
+use super::nodes::ROOT;
 use super::path::HashedPath;
 use super::snapshot::IdSet;
 use super::{NodeRef, TreeView, digest};
@@ -128,17 +129,23 @@ fn write_path<'v>(view: &'v TreeView, mut block: NodeBlock<'v>, out: &mut Vec<u8
         return None;
     }
     let mut names = SmallVec::<[&[u8]; 16]>::from_slice(&[block.name_bytes()]);
+    let label = block.label();
+    out.clear();
     while block.parent() != ROOT {
         // More ancestors than numbers means a cycle.
         block = numbered(view, block.parent()).filter(|_| names.len() <= view.root.nodes.numbers() as usize)?;
-        names.push(block.name_bytes());
+        // The ancestor's path is verified with that node.
+        if is_path(block.label()) {
+            out.extend_from_slice(block.label());
+            break;
+        }
+        names.push(block.label());
     }
-    out.clear();
     for name in names.iter().rev() {
         out.push(b'/');
         out.extend_from_slice(name);
     }
-    Some(())
+    (!is_path(label) || label == out).then_some(())
 }
 
 #[cfg(test)]

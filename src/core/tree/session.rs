@@ -100,12 +100,14 @@ impl SessionStore {
 
     /// Adds a session or replaces it.
     pub(super) fn put(&mut self, heap: &mut Heap, id: i64, session: &SessionRecord) {
-        let record = heap.alloc(WORDS);
+        let old = self.by_id.get(heap.mem(), &key(id)).map(HeapHandle::of);
+        let record = old.filter(|old| heap.is_new(*old) && !heap.is_closed(*old)).unwrap_or_else(|| heap.alloc(WORDS));
         heap.words_mut(record)[..WORDS].copy_from_slice(&session.words());
-        match self.by_id.get(heap.mem(), &key(id)) {
+        match old {
+            Some(old) if old == record => {}
             Some(old) => {
                 self.by_id.set(heap, &key(id), record.bits());
-                heap.retire(HeapHandle::of(old));
+                heap.retire(old);
             }
             None => {
                 self.by_id.insert(heap, &key(id), record.bits());

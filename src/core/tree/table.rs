@@ -106,9 +106,12 @@ impl RecordTable {
         number
     }
 
+    /// Frees a number. All words of its record but the first become zero.
     pub(super) fn remove(&mut self, heap: &mut Heap, number: u32) {
         let free = self.free;
-        self.get_mut(heap, number)[0] = u64::from(free);
+        let record = self.get_mut(heap, number);
+        record.fill(0);
+        record[0] = u64::from(free);
         self.free = number;
     }
 

@@ -167,8 +167,8 @@ impl Trie {
     }
 
     /// Prefetches the trie paths and candidate nodes of up to [`TOGETHER`] hashes. All paths descend in lockstep, so their cache misses
-    /// overlap.
-    pub(super) fn prefetch(self, mem: HeapRef<'_>, hashes: &[u64]) {
+    /// overlap. Returns the first candidate for each hash, or the null handle.
+    pub(super) fn prefetch(self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
         let mut links = [self.root.bits(); TOGETHER];
         let (mut taken, mut left) = (0, hashes.len());
         while left > 0 {
@@ -185,12 +185,15 @@ impl Trie {
             }
             taken += BITS;
         }
-        let (mut nodes, mut count) = ([HeapHandle::NONE; TOGETHER], 0);
-        for node in links.iter().zip(hashes).filter_map(|(link, hash)| candidates(mem.words(HeapHandle::of(link ^ BUCKET)), *hash).next()) {
-            mem.prefetch(node, NODE_LINES);
-            (nodes[count], count) = (node, count + 1);
+        let mut nodes = [HeapHandle::NONE; TOGETHER];
+        for ((link, hash), found) in links.iter().zip(hashes).zip(&mut nodes) {
+            if let Some(node) = candidates(mem.words(HeapHandle::of(link ^ BUCKET)), *hash).next() {
+                mem.prefetch(node, NODE_LINES);
+                *found = node;
+            }
         }
-        nodes[..count].iter().for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
+        nodes.iter().filter(|node| !node.is_none()).for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
+        nodes
     }
 
     /// Returns the nodes of the bucket that covers `hash`, and the first hash of the next bucket or `None` after the last.

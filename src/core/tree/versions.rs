@@ -33,15 +33,25 @@ struct BlockStack<T> {
 impl<T> BlockStack<T> {
     const BLOCK: usize = 4096;
 
+    fn with_capacity(items: usize) -> BlockStack<T> {
+        BlockStack { full: Vec::new(), top: Vec::with_capacity(items.min(Self::BLOCK)) }
+    }
+
     fn len(&self) -> usize {
         self.full.len() * Self::BLOCK + self.top.len()
     }
 
+    #[inline(always)]
     fn push(&mut self, what: T) {
         if self.top.len() == Self::BLOCK {
-            self.full.push(std::mem::replace(&mut self.top, Vec::with_capacity(Self::BLOCK)));
+            self.add_block();
         }
         self.top.push(what);
+    }
+
+    #[cold]
+    fn add_block(&mut self) {
+        self.full.push(std::mem::replace(&mut self.top, Vec::with_capacity(Self::BLOCK)));
     }
 
     /// Removes up to `most` items from the top block.
@@ -56,33 +66,37 @@ impl<T> BlockStack<T> {
 /// The published versions that have not been reclaimed, oldest first.
 pub(super) struct VersionTracker<V, T> {
     published: VecDeque<PublishedVersion<V, T>>,
+    /// The retired objects of the newest version, until it has a successor.
+    retired: BlockStack<T>,
 }
 
 impl<V, T> VersionTracker<V, T> {
     pub(super) fn new() -> VersionTracker<V, T> {
-        VersionTracker { published: VecDeque::new() }
+        VersionTracker { published: VecDeque::new(), retired: BlockStack::with_capacity(0) }
     }
 
     /// Adds a version and returns the reference for its readers. Numbers must ascend.
     pub(super) fn publish(&mut self, number: u64, version: V) -> VersionRef<V> {
         debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
+        if let Some(last) = self.published.back_mut() {
+            // The next version probably retires about as much.
+            let next = BlockStack::with_capacity(self.retired.len());
+            last.retired = std::mem::replace(&mut self.retired, next);
+        }
         let version = Arc::new(version);
-        self.published.push_back(PublishedVersion {
-            number,
-            version: version.clone(),
-            retired: BlockStack { full: Vec::new(), top: Vec::new() },
-        });
+        self.published.push_back(PublishedVersion { number, version: version.clone(), retired: BlockStack::with_capacity(0) });
         version
     }
 
     /// Retires an object. The newest published version is the last that reaches it.
+    #[inline(always)]
     pub(super) fn retire(&mut self, what: T) {
-        self.published.back_mut().expect("a retired object belongs to a published version").retired.push(what);
+        self.retired.push(what);
     }
 
     /// Returns the number of retired objects that the newest version is the last to reach.
     pub(super) fn retired_count(&self) -> usize {
-        self.published.back().map_or(0, |last| last.retired.len())
+        self.retired.len()
     }
 
     /// Reclaims versions that are no longer held. Objects that only such a version reached go to `unreachable`; the others pass to the preceding

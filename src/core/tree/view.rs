@@ -2,12 +2,13 @@
 //! any thread.
 
 use super::acl::AclLists;
+use super::block::{NONE, NodeBlock};
 use super::heap::{HeapHandle, HeapReader};
-use super::hints::ParentHints;
-use super::nodes::{NONE, NodeBlock, NodeExtra, NodeStore};
+use super::nodes::{NodeExtra, NodeStore};
 use super::owner::NodeOwner;
 use super::path::HashedPath;
 use super::session::{SessionRecord, SessionStore};
+use super::totals::{DeferredTotals, SubtreeTotals};
 use super::trie::TOGETHER;
 use super::{AclId, digest, path, quota};
 use falconer_wire::record::{Acl, Stat};
@@ -38,6 +39,7 @@ pub struct TreeView {
     pub(super) acls: AclLists,
     pub(super) quotas: quota::Quotas,
     pub(super) root: TreeRoot,
+    pub(super) totals: DeferredTotals,
     pub(super) pinned: super::pinned::PinnedVersions,
 }
 
@@ -59,10 +61,11 @@ impl TreeView {
         self.root.nodes.find(self.reader.mem(), path).map(|location| self.node(location.handle))
     }
 
-    /// Like [`TreeView::find`]. All `hints` must come from this view.
+    /// Like [`TreeView::find`]. `hash` is the path's xxh3 hash with `seed`, which saves hashing it again if the tree has the same seed.
     #[inline]
-    pub(crate) fn find_with_hints(&self, path: &str, hints: &mut ParentHints) -> Option<NodeRef<'_>> {
-        self.root.nodes.find_with_hints(self.reader.mem(), path, hints).map(|location| self.node(location.handle))
+    pub(crate) fn find_hashed(&self, path: &str, seed: u64, hash: u64) -> Option<NodeRef<'_>> {
+        let key = if seed == self.root.nodes.seed() { hash } else { self.root.nodes.key(path) };
+        self.root.nodes.find_keyed(self.reader.mem(), path, key).map(|location| self.node(location.handle))
     }
 
     /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
@@ -264,19 +267,23 @@ impl<'a> NodeRef<'a> {
         self.extra().map_or(0, |e| e.count)
     }
 
+    fn totals_below(&self) -> SubtreeTotals {
+        self.extra().map(|record| self.view.totals_below(self.node.number(), &record)).unwrap_or_default()
+    }
+
     /// Returns the number of descendants.
     pub fn descendants(&self) -> u32 {
-        self.extra().map_or(0, |e| e.below.nodes)
+        self.totals_below().nodes
     }
 
     /// Returns the total [`super::path::weight`] of all descendants.
     pub fn weight_below(&self) -> usize {
-        self.extra().map_or(0, |e| e.below.weight as usize)
+        self.totals_below().weight as usize
     }
 
     /// Returns the total data size of the node and its descendants.
     pub fn subtree_bytes(&self) -> u64 {
-        self.data_bytes() as u64 + self.extra().map_or(0, |e| e.below.data_bytes)
+        self.data_bytes() as u64 + self.totals_below().data_bytes
     }
 
     /// Returns the raw owner field, which [`NodeOwner::of`] decodes.
@@ -322,6 +329,13 @@ impl<'a> NodeRef<'a> {
         self.names(None)
     }
 
+    /// Appends the child names as jute strings. May stop early once `out` is longer than `len_max`.
+    pub(crate) fn encode_children(&self, out: &mut Vec<u8>, len_max: usize) {
+        if let Some(record) = self.extra().filter(|record| record.count > 0) {
+            record.children.encode_keys(self.view.reader.mem(), out, len_max);
+        }
+    }
+
     /// Like [`NodeRef::children`], but starts at the first name greater than `name`.
     pub fn children_after(&self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.names(Some(name))
@@ -352,12 +366,12 @@ impl<'a> NodeRef<'a> {
     /// Returns the stat's contribution to the digest. `extra` must be this node's record.
     #[inline]
     pub(super) fn stat_item(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> u128 {
-        self.unhashed_stat(path, extra).hash()
+        self.unhashed_stat(path.hash, extra).hash()
     }
 
     #[inline(always)]
-    pub(super) fn unhashed_stat(&self, path: HashedPath<'_>, extra: Option<&NodeExtra>) -> digest::StatItem {
-        digest::StatItem::new(path.hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
+    pub(super) fn unhashed_stat(&self, path_hash: u64, extra: Option<&NodeExtra>) -> digest::StatItem {
+        digest::StatItem::new(path_hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
     }
 
     /// Returns the data's contribution to the digest.
@@ -467,6 +481,7 @@ mod tests {
             acls: held.acls.clone(),
             quotas: held.quotas.clone(),
             root: held.root,
+            totals: Default::default(),
             pinned: held.pinned.clone(),
         };
         let look = |view: &TreeView| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_whole(view)));

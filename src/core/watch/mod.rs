@@ -9,12 +9,17 @@
 //! The caller checks ACLs after a watch has fired. A one-shot watch is consumed even if the caller then drops the event.
 
 mod backlog;
+mod filter;
 #[cfg(test)]
 mod model;
 mod recursive;
 
 use backlog::EventBacklog;
 pub use backlog::PendingWatchEvent;
+use filter::FilterCounts;
+pub(crate) use filter::FilterProbe;
+#[doc(hidden)]
+pub use filter::WatchFilter;
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;
@@ -24,6 +29,7 @@ use falconer_wire::record::event;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
 
 /// The kind of watch that a request registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -263,6 +269,7 @@ pub struct Watches {
     anchored: BTreeMap<(u64, u32), u32>,
     last_search: LastSearch,
     backlog: EventBacklog,
+    summary: FilterCounts,
 }
 
 impl Watches {
@@ -282,6 +289,7 @@ impl Watches {
             anchored: BTreeMap::new(),
             last_search: LastSearch::default(),
             backlog: EventBacklog::default(),
+            summary: FilterCounts::default(),
         }
     }
 
@@ -327,6 +335,22 @@ impl Watches {
             self.set(*at, conn.0, 0);
         }
         limit
+    }
+
+    /// Returns the summary of these tables that other threads can read.
+    #[doc(hidden)]
+    pub fn filter(&self) -> &Arc<WatchFilter> {
+        &self.summary.filter
+    }
+
+    /// Returns false only if an event of `kind` on `path` fires no watch. This is much cheaper than [`Watches::audience`].
+    #[inline]
+    pub(crate) fn may_fire(&self, kind: i32, path: &str) -> bool {
+        match kind {
+            event::NODE_CHILDREN_CHANGED => self.child_watches > 0 && self.filter().matches(FilterProbe::of_event(kind, path)),
+            event::NODE_CREATED | event::NODE_DATA_CHANGED if self.data.watches == 0 => false,
+            _ => self.filter().matches(FilterProbe::of_event(kind, path)) || self.filter().matches_above(path),
+        }
     }
 
     /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.
@@ -402,6 +426,7 @@ impl Watches {
         let watched = self.paths.get_mut(at);
         let (old, bytes) = (watched.watchers.get(conn), watch_bytes(watched.path.len()));
         watched.watchers.set(conn, modes);
+        self.summary.update(&watched.path, old, modes);
         self.count(at, conn, old, modes);
         let watching = self.conns.get_mut(&conn).expect("`count` inserted the connection");
         if modes == 0 && watching.paths.remove(&at) {

@@ -12,7 +12,7 @@ use std::hash::Hasher;
 const ANCHOR_LEVEL: usize = 3;
 
 /// Returns the length of each ancestor's path, starting with the root.
-fn ancestor_ends(path: &[u8]) -> impl Iterator<Item = usize> {
+pub(super) fn ancestor_ends(path: &[u8]) -> impl Iterator<Item = usize> {
     memchr::memchr_iter(b'/', path).map(|at| at.max(1)).filter(|end| *end < path.len())
 }
 

@@ -261,8 +261,7 @@ impl ZkLearnerDriver {
                 line.send(piece);
             }
         }
-        let watching = !self.machine.is_empty();
-        self.ends.server.cores[self.ends.core].watching.store(watching, Ordering::Relaxed);
+        self.ends.server.cores[self.ends.core].awaits_any_commit.store(!self.machine.is_empty(), Ordering::Relaxed);
     }
 
     fn drain_mailbox(&mut self) {

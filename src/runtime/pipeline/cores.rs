@@ -8,8 +8,8 @@ use crate::mesh::SlotProducer;
 use crate::ring::IoRing;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;
+use falconer_core::handoff::wake::BatchProbes;
 use falconer_core::pipeline::{ClockReading, ShardMessage};
-use falconer_wire::batch::Batch;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, SHARDS_MAX};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -56,10 +56,9 @@ impl PipelineDriver {
     /// Publishes pending responses and then the batch: a core that sees a batch must see all earlier responses.
     fn publish(&mut self, ring: &mut IoRing, committed: Arc<CommittedBatch>) -> bool {
         self.publish_responses(ring);
-        let batch = committed.batch().cloned();
-        let published = self.commits.publish(committed).is_ok();
-        if let Some(batch) = batch.filter(|_| published) {
-            self.wake_concerned(ring, &batch);
+        let published = self.commits.publish(committed.clone()).is_ok();
+        if published {
+            self.wake_concerned(ring, &committed);
         }
         published
     }
@@ -81,11 +80,10 @@ impl PipelineDriver {
         self.server.cores.iter().enumerate().filter(|(core, _)| *core != self.server.pipeline)
     }
 
-    /// Wakes the cores that owe a client a response, have watches, or lag by more than half the ring.
-    fn wake_concerned(&self, ring: &mut IoRing, batch: &Batch) {
-        if self.server.cores.len() == 1 {
-            return;
-        }
+    /// Wakes the cores that owe a client a response or an event, or lag by more than half the ring.
+    fn wake_concerned(&self, ring: &mut IoRing, committed: &CommittedBatch) {
+        let Some(batch) = committed.batch().filter(|_| self.server.cores.len() > 1) else { return };
+        let mut probes = BatchProbes::new(committed);
         let mut origins = [false; SHARDS_MAX + 1];
         for txn in batch.txns() {
             let ours = (txn.origin.boot.to_native(), txn.origin.server.to_native()) == self.identity;
@@ -95,7 +93,10 @@ impl PipelineDriver {
         }
         for (index, core) in self.others() {
             let late = self.commits.behind(index) > COMMIT_RING_SLOTS as u64 / 2;
-            if origins[index] || late || core.watching.load(Ordering::Relaxed) {
+            let mut is_waiting =
+                || core.awaits_any_commit.load(Ordering::Relaxed) || core.watches.get().is_some_and(|filter| probes.may_fire(filter));
+            // The sleep flag comes first: a core that is awake may still set a watch, but then also finds this batch.
+            if origins[index] || late || core.sleep.is_announced() && is_waiting() {
                 core.wake(ring);
             }
         }

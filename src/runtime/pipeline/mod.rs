@@ -105,6 +105,10 @@ impl PipelineInputs for PendingInputs<'_> {
         self.peers.as_mut()?.next_receiving()
     }
 
+    fn peek_messages(&self, max: usize, see: impl FnMut(&[u8])) {
+        self.peers.iter().flat_map(|peers| peers.queued_messages(max)).for_each(see);
+    }
+
     fn refuse(&mut self, peer: u16, why: &'static str) {
         self.peers.as_mut().expect("a peer event implies peer links").disconnect(peer, why);
     }

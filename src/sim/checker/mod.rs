@@ -10,7 +10,8 @@
 //! * `G1` an ephemeral's owner is open, `G2` ephemerals end with their session (a stale read fails as E4), `G3` no early expiry,
 //!   `G4` no late expiry, `G5` a closed session stays closed, `G6` session moves, `G7` local sessions (`local`).
 //! * `X1` one holder of a lock, `X2` each item once, `X3` each increment counted (`recipes`).
-//! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6` readable, `W7` in order.
+//! * `W1` events before data, `W2` once, `W3` none missed, `W4` exact kinds, `W5` persistent, `W6` readable, `W7` in order,
+//!   `W8` a commit wakes every shard whose watches it fires.
 //! * `K1` to `K5` the change feed and watch replay (`feed`).
 //!
 //! The checker has no clock or network: the world reports events in the order in which they happened.
@@ -266,7 +267,7 @@ pub struct ClientChecker {
     judged: CheckCounts,
 }
 
-fn violated(id: &str, what: std::fmt::Arguments<'_>) -> ! {
+pub(crate) fn violated(id: &str, what: std::fmt::Arguments<'_>) -> ! {
     panic!("{id}: {what}")
 }
 

@@ -108,7 +108,7 @@ impl ClientChecker {
         let Some(&link) = self.keys.get(&origin) else {
             violated("E8", format_args!("{zxid} answers {origin:?}, which has no pending request"))
         };
-        let sequence = self.numbered(link, txn.origin.sequence.to_native() & !Origin::BEHIND_READS, zxid);
+        let sequence = self.numbered(link, txn.origin.sequence.to_native() & Origin::REQUEST_NUMBERS, zxid);
         let (wanted, ids) = self.take_submit(link, sequence, zxid);
         let outcome = match wanted {
             CheckedRequest::Connect(hello) => {

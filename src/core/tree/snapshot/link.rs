@@ -6,8 +6,9 @@ use super::load::LoadResult;
 use super::siblings::{self, Family, LoadJob, SiblingSummary};
 use crate::id_map::IdMap;
 use crate::tree::TreeState;
+use crate::tree::block::{NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
-use crate::tree::nodes::{NodeBlock, NodeExtra, NodeHeader, ROOT};
+use crate::tree::nodes::{BUSY_PARENT_CHANGES, NodeExtra, ROOT};
 use crate::tree::ordered::HeapBTree;
 use crate::tree::owner::NodeOwner;
 use crate::tree::path::HashedPath;
@@ -82,6 +83,10 @@ impl UnlinkedNodes {
             root.nodes.change_extra(heap, parent, |extra| extra.below = extra.below.plus(below));
         }
         root.nodes.index_all(heap, entries);
+        for family in families.iter().filter(|family| family.count >= BUSY_PARENT_CHANGES as usize) {
+            let (node, path) = (record(state, family.parent).node, state.numbered(family.parent).path());
+            state.view.root.nodes.store_path(&mut state.heap, node, &path);
+        }
         Ok(())
     }
 

@@ -5,8 +5,9 @@
 use super::link::UnlinkedNodes;
 use super::siblings::LoadJob;
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
+use crate::tree::block::{NONE, NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
-use crate::tree::nodes::{NONE, NodeHeader, NodeStore, ROOT};
+use crate::tree::nodes::ROOT;
 use crate::tree::owner::NodeOwner;
 use crate::tree::session::SessionRecord;
 use crate::tree::slab::SLOTS_MAX;
@@ -185,7 +186,7 @@ impl SnapshotLoader {
         if stored.number == NONE && (owner != 0 || aversion != 0 || pzxid != czxid) {
             stored.number = root.nodes.add_extra(heap, HeapHandle::NONE, &stored);
         }
-        let node = NodeStore::store(heap, &stored, name, data);
+        let node = NodeBlock::store(heap, &stored, name, data);
         if stored.number != NONE {
             root.nodes.change_extra(heap, stored.number, |extra| {
                 (extra.node, extra.parent, extra.pzxid) = (node, parent, pzxid);

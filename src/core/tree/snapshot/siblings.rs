@@ -3,9 +3,11 @@
 //! A snapshot lists nodes in hash order, so siblings are scattered over the whole heap, and reading them takes most of the load time. The
 //! pass therefore prefetches, and only reads the tree, so that the caller can run its jobs on several threads.
 
+use crate::tree::block::NodeBlock;
 use crate::tree::heap::{HeapHandle, HeapRef};
-use crate::tree::nodes::{NodeBlock, ROOT, SubtreeTotals};
+use crate::tree::nodes::ROOT;
 use crate::tree::path::{self, HashedPath};
+use crate::tree::totals::SubtreeTotals;
 use crate::tree::trie::{self, NODE_LINES};
 use crate::tree::{TreeView, digest, quota};
 

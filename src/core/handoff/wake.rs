@@ -1,0 +1,56 @@
+//! Decides whether a committed batch may fire the watches of a shard, so that the pipeline can leave the other shards asleep.
+
+use super::committed::CommittedBatch;
+use crate::tree::{ChangeKind, path};
+use crate::watch::{FilterProbe, WatchFilter};
+use falconer_wire::mutant;
+use falconer_wire::record::event;
+use smallvec::SmallVec;
+
+/// Testing more changes takes longer than waking a shard.
+const CHANGES_MAX: usize = 256;
+
+/// Tests one batch against the filters of several shards. It hashes each path once, and only if a shard has watches.
+pub struct BatchProbes<'a> {
+    committed: &'a CommittedBatch,
+    probes: SmallVec<[FilterProbe; 16]>,
+    /// The levels whose ancestors are among the probes.
+    levels: u64,
+}
+
+impl<'a> BatchProbes<'a> {
+    pub fn new(committed: &'a CommittedBatch) -> BatchProbes<'a> {
+        BatchProbes { committed, probes: SmallVec::new(), levels: 0 }
+    }
+
+    /// Returns false only if the batch fires none of the watches that `filter` summarizes.
+    pub fn may_fire(&mut self, filter: &WatchFilter) -> bool {
+        if filter.is_empty() || self.committed.changes().len() > CHANGES_MAX {
+            return !filter.is_empty();
+        }
+        if self.probes.is_empty() {
+            self.add_nodes();
+        }
+        self.add_ancestors(filter.recursive_levels() & !self.levels).is_none() || self.probes.iter().any(|probe| filter.matches(*probe))
+    }
+
+    fn add_nodes(&mut self) {
+        for change in self.committed.changes() {
+            let changed = self.committed.path(change);
+            self.probes.push(FilterProbe::of_event(change.kind.event(), changed));
+            if change.kind != ChangeKind::DataChanged && !mutant!(ChildWatchersSleep) {
+                self.probes.extend(path::parent(changed).map(|parent| FilterProbe::of_event(event::NODE_CHILDREN_CHANGED, parent)));
+            }
+        }
+    }
+
+    fn add_ancestors(&mut self, levels: u64) -> Option<()> {
+        if levels != 0 {
+            for change in self.committed.changes() {
+                self.probes.extend(FilterProbe::of_ancestors(self.committed.path(change), levels)?);
+            }
+            self.levels |= levels;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,62 @@
+//! Finds the paths of common writes without decoding them.
+
+use super::{AclList, MultiOps, opcode};
+use crate::create_mode::CreateMode;
+use crate::jute::JuteReader;
+
+/// A well-formed create, delete, setData or check. Its path is not validated.
+#[derive(Clone, Copy)]
+pub struct NodeWrite<'a> {
+    pub opcode: i32,
+    pub path: &'a [u8],
+    pub is_sequential: bool,
+}
+
+impl<'a> NodeWrite<'a> {
+    /// Returns the write in a request's record, or those of a multi up to its first uncommon operation.
+    #[inline]
+    pub fn all(op: i32, body: &'a [u8]) -> impl Iterator<Item = NodeWrite<'a>> {
+        let mut r = JuteReader::new(body);
+        std::iter::from_fn(move || match op {
+            opcode::MULTI => NodeWrite::skip_in_multi(&mut r),
+            _ => NodeWrite::skip(op, &mut std::mem::replace(&mut r, JuteReader::new(&[]))),
+        })
+    }
+
+    /// Skips the next operation of a multi. Returns `None` and reads nothing if that is anything else.
+    #[inline(always)]
+    pub(super) fn skip_in_multi(r: &mut JuteReader<'a>) -> Option<NodeWrite<'a>> {
+        let mut after = *r;
+        let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else { return None };
+        NodeWrite::skip(op, &mut after).inspect(|_| *r = after)
+    }
+
+    #[inline(always)]
+    fn skip(op: i32, r: &mut JuteReader<'a>) -> Option<NodeWrite<'a>> {
+        let write = NodeWrite { opcode: op, path: r.buffer().ok()??, is_sequential: false };
+        match op {
+            opcode::DELETE | opcode::CHECK => r.i32().ok().map(|_| write),
+            opcode::SET_DATA => r.buffer().and_then(|_| r.i32()).ok().map(|_| write),
+            opcode::CREATE | opcode::CREATE2 => {
+                let mode = CreateMode::from(r.buffer().and_then(|_| AclList::read(r)).and_then(|_| r.i32()).ok()?);
+                let is_common = !matches!(mode, CreateMode::Unknown(_)) && !mode.has_ttl();
+                is_common.then_some(NodeWrite { is_sequential: mode.is_sequential(), ..write })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether the write changes the child list of the node's parent.
+    pub fn changes_parent(&self) -> bool {
+        !matches!(self.opcode, opcode::SET_DATA | opcode::CHECK)
+    }
+}
+
+impl<'a> MultiOps<'a> {
+    /// See [`NodeWrite::all`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn node_writes(&self) -> impl Iterator<Item = NodeWrite<'a>> + use<'a> {
+        NodeWrite::all(opcode::MULTI, self.raw)
+    }
+}
