@@ -5,7 +5,7 @@
 
 use crate::config::{Config, TlsSettings};
 use crate::control::{CoreMessage, ServerShared};
-use crate::links::{PeerCredentials, SharedPeerCredentials};
+use crate::peer::links::{PeerCredentials, SharedPeerCredentials};
 use falconer_auth::tls::TlsAcceptor;
 use rustls::ClientConfig;
 use std::io;

@@ -2,12 +2,12 @@
 
 use crate::admin::ServerStats;
 use crate::admin::web::Page;
-use crate::commit_ring::CommitReader;
+use crate::channel::commit_ring::CommitReader;
+use crate::channel::mesh::{ByteConsumer, SlotConsumer};
 use crate::config::{Config, SaslConfig};
-use crate::links::PeerConnector;
-use crate::mesh::{ByteConsumer, SlotConsumer};
 use crate::os::files::{FileDisk, FilesError};
-use crate::peers::PeerLinkDriver;
+use crate::peer::driver::PeerLinkDriver;
+use crate::peer::links::PeerConnector;
 use crate::ring::{IoRing, ReceivedBuffer, Uring};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 use std::path::PathBuf;

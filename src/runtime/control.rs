@@ -5,12 +5,12 @@
 
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
+use crate::channel::mesh::SleepFlag;
 use crate::config::ExtraConfig;
-use crate::links::{PeerConnector, PeerLink};
-use crate::mesh::SleepFlag;
 use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
-use crate::peer_queries::PeerQueryMessage;
+use crate::peer::links::{PeerConnector, PeerLink};
+use crate::peer::queries::PeerQueryMessage;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
 use crate::thread_load::ThreadMonitor;

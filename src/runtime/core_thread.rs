@@ -6,18 +6,18 @@
 
 use crate::admin::threads::thread_name;
 use crate::config::Config;
-use crate::core_loop::CoreLoop;
+use crate::core_config::{log_config, sequencer_config, shard_config, tick_ms};
+use crate::event_loop::core_loop::CoreLoop;
+use crate::event_loop::pipeline::{PipelineChannels, PipelineDriver};
+use crate::event_loop::shard::{ShardChannels, ShardDriver};
 use crate::lifecycle::{AbortOnPanic, LifecycleEvent, StartError};
 use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
-use crate::pipeline::{PipelineChannels, PipelineDriver};
 use crate::preload::{SnapshotPreload, replay_log};
 use crate::progress::LoadProgress;
 use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
-use crate::settings::{log_config, sequencer_config, shard_config, tick_ms};
-use crate::shard::{ShardChannels, ShardDriver};
 use falconer_core::log::Journal;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline::{self, AppliedTree, ApplyStageConfig, PipelineConfig, load_state};

@@ -2,12 +2,12 @@
 
 use crate::certificates::CertificatesError;
 use crate::kerberos::KerberosError;
-use crate::links::PeerConnectorError;
 use crate::logging;
 use crate::membership_file::MembershipFileError;
 use crate::os::files::{FilesError, io_remedy, setup_remedy};
 use crate::os::listener::ListenError;
 use crate::os::sys;
+use crate::peer::links::PeerConnectorError;
 use crate::probe::ProbeError;
 use crate::resources::ResourceError;
 use falconer_core::log::recovery::RecoveryError;

@@ -5,8 +5,10 @@
 #[doc(hidden)]
 pub use crate::escape::{Escaped, escape_message, needs_escape};
 
+mod output;
+
 use crate::config::{Config, LogFormat};
-use crate::log_output::LogOutput;
+use output::LogOutput;
 use std::fmt::{self, Arguments, Display};
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
@@ -17,12 +19,24 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::reload::Handle;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-/// The modules that a filter can name, one per line. A line is never removed: when a module moves, [`TARGETS`] maps its old name.
+/// The modules that a filter can name, one per line. A line is never removed: when a module moves, [`MOVED`] maps its old name.
 const MODULES: &str = include_str!("log_modules.txt");
 /// Precedes the user's directives. Hides glommio's warnings about its own buffers, which the server does not use.
 const LEADING_DIRECTIVES: &str = "glommio=error";
 /// Follows the user's directives, so that [`announce`] and [`announce_fatal`] are never filtered out.
 const TRAILING_DIRECTIVES: &str = concat!(module_path!(), "=info");
+
+/// Former log targets, and the current ones.
+const MOVED: &[(&str, &[&str])] = &[
+    ("falconer_runtime::admin_thread", &["falconer_runtime::admin_server::handler"]),
+    ("falconer_runtime::http", &["falconer_runtime::admin_server::http"]),
+    ("falconer_runtime::learners", &["falconer_runtime::zk_learners"]),
+    ("falconer_runtime::links", &["falconer_runtime::peer::links"]),
+    ("falconer_runtime::peers", &["falconer_runtime::peer::driver"]),
+    ("falconer_runtime::pipeline", &["falconer_runtime::event_loop::pipeline"]),
+    ("falconer_runtime::settings", &["falconer_runtime::core_config"]),
+    ("falconer_runtime::shard", &["falconer_runtime::event_loop::shard"]),
+];
 
 /// The `falconer::` module paths that filters accept, and the log targets that they stand for. The first match applies.
 const TARGETS: &[(&str, &[&str])] = &[
@@ -186,9 +200,13 @@ fn is_known_module(module: &str) -> bool {
     MODULES.lines().any(|known| contains(module, known))
 }
 
-/// Rewrites a directive for a `falconer::` path into directives for the targets that its events have. Leaves others unchanged.
+/// Rewrites a directive for a `falconer::` path or a moved module into directives for the targets that its events have.
 fn translate(directive: &str) -> Vec<String> {
-    let translated = TARGETS.iter().find_map(|(path, targets)| {
+    rename(directive, TARGETS).iter().flat_map(|directive| rename(directive, MOVED)).collect()
+}
+
+fn rename(directive: &str, names: &[(&str, &[&str])]) -> Vec<String> {
+    let translated = names.iter().find_map(|(path, targets)| {
         let rest = directive.strip_prefix(path).filter(|rest| rest.is_empty() || rest.starts_with([':', '=']))?;
         Some(targets.iter().map(|target| format!("{target}{rest}")).collect())
     });
@@ -210,9 +228,11 @@ mod tests {
 
     #[test]
     fn a_falconer_path_selects_the_events_of_its_crate() {
-        let subscriber = tracing_subscriber::fmt().with_env_filter(filter("warn,falconer::zab=debug").unwrap()).finish();
+        let subscriber =
+            tracing_subscriber::fmt().with_env_filter(filter("warn,falconer::zab=debug,falconer::runtime::peers=debug").unwrap()).finish();
         tracing::subscriber::with_default(subscriber, || {
             assert!(tracing::enabled!(target: "falconer_core::zab::election", tracing::Level::DEBUG));
+            assert!(tracing::enabled!(target: "falconer_runtime::peer::driver", tracing::Level::DEBUG));
             assert!(!tracing::enabled!(target: "falconer_core::tree::apply", tracing::Level::DEBUG));
         });
     }

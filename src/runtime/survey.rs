@@ -6,7 +6,7 @@ use crate::admin::findings::{STATUS_UNKNOWN, SurveyedServer};
 use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
 use crate::admin::status::ServerStatus;
-use crate::peer_queries::PeerResponse;
+use crate::peer::queries::PeerResponse;
 use falconer_auth::tls::meaning;
 use falconer_client::blocking::four_letters::query;
 use rustls::ClientConfig;

@@ -2,8 +2,8 @@
 //! however the kernel splits them, and a failed link must close.
 
 use super::*;
-use crate::links::{DurableClusterState, PeerConnectorConfig, PeerCredentials, SharedClusterState, SharedPeerCredentials};
 use crate::os::sys::Waker;
+use crate::peer::links::{DurableClusterState, PeerConnectorConfig, PeerCredentials, SharedClusterState, SharedPeerCredentials};
 use crate::ring::IoBackend;
 use crate::ring::tests::on_each_host;
 use falconer_auth::tls::PeerTlsConfig;

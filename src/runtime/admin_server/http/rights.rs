@@ -5,7 +5,7 @@
 //! `world:anyone` never counts. After a failed login, further logins from the same address wait one second.
 
 use crate::config::Config;
-use crate::settings::auth_config;
+use crate::core_config::auth_config;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use falconer_auth::digest::same_secret;

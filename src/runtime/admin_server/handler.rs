@@ -15,10 +15,10 @@ use crate::admin::{
 use crate::audit::AuditLog;
 use crate::config::{AdminConfig, Config};
 use crate::control::{CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared, TAKE};
-use crate::links::SharedClusterState;
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
-use crate::peer_queries::{PeerQueryMessage, PeerResponse, QueryAction};
+use crate::peer::links::SharedClusterState;
+use crate::peer::queries::{PeerQueryMessage, PeerResponse, QueryAction};
 use crate::progress::LoadProgress;
 use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;

@@ -3,16 +3,16 @@
 //! It moves bytes to and from client sockets, applies committed batches, and exchanges requests and responses with the pipeline. It runs on
 //! every core; a core without clients only applies batches.
 
-use crate::commit_ring::CommitReader;
+use crate::channel::commit_ring::CommitReader;
+use crate::channel::mesh::{ByteProducer, SlotConsumer};
 use crate::control::{
     CoreHandle, CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, KerberosResult, PipelineMessage, ServerShared, TAKE,
 };
+use crate::event_loop::report;
+use crate::event_loop::sockets::{ClientSockets, ClosedSocket};
 use crate::kerberos::{self, KerberosExchanges};
-use crate::mesh::{ByteProducer, SlotConsumer};
 use crate::os::listener;
-use crate::report;
 use crate::ring::{IoEvent, IoRing, ReceivedBuffer, SocketToken};
-use crate::sockets::{ClientSockets, ClosedSocket};
 use crate::tls_layer::{PortTransport, TlsInput, TlsLayer};
 use falconer_core::conn_id::ConnId;
 use falconer_core::feed::ArchiveRead;

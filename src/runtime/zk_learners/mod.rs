@@ -8,13 +8,13 @@ mod links;
 
 use crate::config::{self, Config};
 use crate::control::{CoreMessage, CoreReport, PipelineMessage};
+use crate::core_config::tick_ms;
+use crate::event_loop::shard::ShardChannels;
 use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{LifecycleEvent, StartError};
-use crate::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use crate::os::listener::{ListenError, TcpListenSocket};
+use crate::peer::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use crate::progress::LoadProgress;
-use crate::settings::tick_ms;
-use crate::shard::ShardChannels;
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{ClockReading, CoreControl};
 use falconer_core::tree::TreeView;

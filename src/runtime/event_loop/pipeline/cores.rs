@@ -3,8 +3,8 @@
 //! Cores that have something to send to a client are woken at once; the others catch up later.
 
 use super::PipelineDriver;
+use crate::channel::mesh::SlotProducer;
 use crate::control::CoreHandle;
-use crate::mesh::SlotProducer;
 use crate::ring::IoRing;
 use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::handoff::message::FromSequencer;

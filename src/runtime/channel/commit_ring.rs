@@ -4,7 +4,7 @@
 //! read it in place. Each reader's cursor marks what it has applied; a batch is reclaimed once all cursors have passed it. Batches are
 //! never dropped, copied or reordered: publishing fails while the ring is full.
 
-use crate::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
+use crate::channel::atomic::{AtomicU64, Ordering, Padded, UnsafeCell};
 use std::sync::Arc;
 
 struct CommitRingShared<T> {
@@ -238,7 +238,7 @@ mod tests {
     fn loom_a_watch_set_during_a_commit_is_not_slept_through() {
         loom::model(|| {
             let (mut producer, readers) = commit_ring::<u64>(1, 1);
-            let (sleep, filter) = (Arc::new(crate::mesh::SleepFlag::default()), Arc::new(AtomicU64::new(0)));
+            let (sleep, filter) = (Arc::new(crate::channel::mesh::SleepFlag::default()), Arc::new(AtomicU64::new(0)));
             let shard = loom::thread::spawn({
                 let (sleep, filter) = (sleep.clone(), filter.clone());
                 move || {

@@ -9,8 +9,8 @@
 //!
 //! A descriptor is closed only after all operations on it have completed. A link is closed if its send queue exceeds the limit.
 
-use crate::links::{LinkAdmission, PeerAddress, PeerConnector, PeerCredentials, PeerLink};
-use crate::peer_queries::{IncomingQuery, LinkQueries, QueryAction};
+use crate::peer::links::{LinkAdmission, PeerAddress, PeerConnector, PeerCredentials, PeerLink};
+use crate::peer::queries::{IncomingQuery, LinkQueries, QueryAction};
 use crate::ring::{IoEvent, IoRing, PIECES_MAX, SendBuffer, SocketToken};
 use falconer_auth::tls::{PeerTlsSession, TlsSessionError};
 use falconer_core::peer::{
@@ -520,5 +520,5 @@ impl PeerConn {
 }
 
 #[cfg(test)]
-#[path = "peers_tests.rs"]
+#[path = "driver_tests.rs"]
 mod tests;

@@ -9,7 +9,7 @@
 //!
 //! The rings never grow or block: the producer keeps whatever does not fit.
 
-use crate::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
+use crate::channel::atomic::{AtomicU32, AtomicU64, Ordering, Padded, UnsafeCell};
 use falconer_wire::prefetch;
 use std::collections::VecDeque;
 use std::mem::MaybeUninit;

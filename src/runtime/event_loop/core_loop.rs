@@ -10,12 +10,12 @@
 use crate::admin::threads::thread_name;
 use crate::config::TuningConfig;
 use crate::control::{CoreMessage, ServerShared};
+use crate::event_loop::pipeline::PipelineDriver;
+use crate::event_loop::shard::ShardDriver;
+use crate::event_loop::wake_window::WakeWindow;
 use crate::os::sys;
-use crate::pipeline::PipelineDriver;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
-use crate::shard::ShardDriver;
 use crate::thread_load::PollTime;
-use crate::wake_window::WakeWindow;
 use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
