@@ -19,7 +19,7 @@ LOADS: dict[str, tuple[str, Load, Sequence[str]]] = {
     "set": ("Set", SETS, CONTENDERS),
     "get": ("Get", GETS, CONTENDERS),
     "create": ("Create", Load("create"), CONTENDERS),
-    "lock": ("Lock and unlock on a deep path", Load("lock", 8, 16, flags=("--depth", 6, "--lines", 1000)), ZOOKEEPER_LIKE),
+    "lock": ("Lock and unlock on a deep path", Load(str(servers.REPO / "benches/locks.toml"), 8, 16, flags=("--depth", 6)), ZOOKEEPER_LIKE),
     "insert": ("Request of a ClickHouse insert", Load("clickhouse-insert", 8, 16, 180), ZOOKEEPER_LIKE),
     "large": ("Set of 64 KiB", Load("write", 10, 4, 64 << 10, keys=200), CONTENDERS),
 }

@@ -2,8 +2,6 @@
 //! `FALCONER_TEST_SERVER=HOST:PORT` runs the client commands against another server, such as ZooKeeper with TTL nodes enabled.
 //! The output must be the same.
 
-mod process;
-
 use std::io::Write;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
@@ -11,7 +9,7 @@ use tempfile::TempDir;
 /// A server address, and the process and data directory if the test started the server.
 struct Server {
     address: String,
-    _running: Option<(process::Server, TempDir)>,
+    _running: Option<(crate::process::Server, TempDir)>,
 }
 
 impl Server {
@@ -19,8 +17,8 @@ impl Server {
         if let Ok(address) = std::env::var("FALCONER_TEST_SERVER") {
             return Server { address, _running: None };
         }
-        let dir = process::data_dir();
-        let server = process::Server::start(dir.path(), process::free_port());
+        let dir = crate::process::data_dir();
+        let server = crate::process::Server::start(dir.path(), crate::process::free_port());
         Server { address: server.address.clone(), _running: Some((server, dir)) }
     }
 
@@ -150,7 +148,7 @@ fn config_checks_and_usage_errors_set_the_exit_code() {
 
 #[test]
 fn an_invalid_ensemble_is_rejected_before_it_starts() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_falconer"));
         let output = command.arg("ensemble").args(arguments).arg("--data-dir").arg(dir.path()).output().unwrap();
@@ -194,11 +192,11 @@ fn doctor_measures_the_disk_and_leaves_no_files() {
 
 #[test]
 fn recover_names_the_corruption_and_the_loss() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let empty = Command::new(env!("CARGO_BIN_EXE_falconer")).args(["recover", "--show", "--data-dir"]).arg(dir.path()).output().unwrap();
     let said = String::from_utf8(empty.stdout).unwrap();
     assert!(empty.status.success() && said.ends_with("contains no data\n"), "{said}");
-    let server = process::Server::start(dir.path(), process::free_port());
+    let server = crate::process::Server::start(dir.path(), crate::process::free_port());
     let to = ["--server", &server.address];
     for i in 0..20 {
         let status = Command::new(env!("CARGO_BIN_EXE_falconer")).args(["create", &format!("/n{i}"), "data"]).args(to).output().unwrap();
@@ -220,7 +218,7 @@ fn recover_names_the_corruption_and_the_loss() {
     std::fs::write(&log, bytes).unwrap();
     let (code, text) = recover();
     assert!(code == 3 && text.contains("log.0000") && text.contains("lost:"), "{text}");
-    let output = process::command(dir.path(), process::free_port()).output().unwrap();
+    let output = crate::process::command(dir.path(), crate::process::free_port()).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(3) && said.contains("log.0000") && said.contains("recover"), "{said}");
 }
@@ -232,7 +230,7 @@ fn import_output_matches_the_guide() {
     let (options, rest) = guide.split_once("$ falconer import").unwrap().1.split_once('\n').unwrap();
     let want: String =
         rest.lines().take_while(|line| !line.is_empty()).map(|line| format!("{}\n", line.strip_prefix("       ").unwrap())).collect();
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let place = |text: &str| {
         let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/files/gzip");
         text.replace("/backup/zk1", files).replace("/srv/falconer", dir.path().to_str().unwrap())
@@ -245,7 +243,7 @@ fn import_output_matches_the_guide() {
     assert_eq!(import(), (0, place(&want), String::new()));
     let (code, _, complaint) = import();
     assert!(code == 1 && complaint.contains("already contains data"), "{complaint}");
-    let server = process::Server::start(dir.path(), process::free_port());
+    let server = crate::process::Server::start(dir.path(), crate::process::free_port());
     let output = Command::new(env!("CARGO_BIN_EXE_falconer")).args(["get", "/all/bytes", "--server", &server.address]).output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "version 2");
 }
@@ -258,10 +256,10 @@ fn inspect_identifies_each_data_file() {
         (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/files/gzip");
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let own = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     assert_eq!(run(&["import", "--from", golden, "--data-dir", &own("")]).0, 0);
-    let server = process::Server::start(dir.path(), process::free_port());
+    let server = crate::process::Server::start(dir.path(), crate::process::free_port());
     assert_eq!(run(&["create", "/seen-in-the-log", "--server", &server.address]).0, 0);
     let snapshot = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let snapshot = snapshot.into_iter().find(|name| name.starts_with("snapshot.")).unwrap();

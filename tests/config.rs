@@ -1,5 +1,5 @@
 //! Tests of configuration loading: valid files, defaults, precedence, warnings and error messages.
-//! `UPDATE=1 cargo test --test config` rewrites the table in docs/reference/settings.md.
+//! `UPDATE=1 cargo test --test main config::` rewrites the table in docs/reference/settings.md.
 
 use falconer::config::{
     Config, ConfigError, ConfigSources, LoadOptions, LoadedConfig, LogFormat, MetricsConfig, Pinning, PipelinePlacement, SETTINGS,
@@ -562,7 +562,7 @@ fn the_settings_table_in_the_docs_is_current() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, format!("{head}{START}{}{END}{tail}", settings_table())).unwrap();
     } else {
-        assert_eq!(table, settings_table(), "UPDATE=1 cargo test --test config rewrites it");
+        assert_eq!(table, settings_table(), "UPDATE=1 cargo test --test main config:: rewrites it");
     }
 }
 

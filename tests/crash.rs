@@ -1,8 +1,6 @@
 //! Kills a standalone server with SIGKILL under load, repeatedly. Every acknowledged write must survive each restart.
 
-mod process;
-
-use process::{Server, data_dir, free_port};
+use crate::process::{Server, data_dir, free_port};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,7 +47,7 @@ async fn acknowledged_writes_survive_kill_9() {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| tokio::spawn(write_until(stop.clone(), server.address.clone(), writer, round, acknowledged.clone())))
             .collect();
-        let deadline = Instant::now() + process::WAIT_TIMEOUT;
+        let deadline = Instant::now() + crate::process::WAIT_TIMEOUT;
         while acknowledged.lock().unwrap().len() < target {
             assert!(Instant::now() < deadline, "round {round}: writes make no progress");
             tokio::time::sleep(Duration::from_millis(5)).await;

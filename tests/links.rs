@@ -1,9 +1,7 @@
 //! Tests of peer authentication with three server processes. A peer with a bad certificate is rejected and named in the other
 //! servers' logs. Certificates and the peer secret can be rotated at run time.
 
-mod process;
-
-use process::ensemble::{Ensemble, EnsembleSpec};
+use crate::process::ensemble::{Ensemble, EnsembleSpec};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -52,7 +50,7 @@ fn a_peer_with_an_invalid_certificate_is_rejected_and_logged() {
 
 #[test]
 fn a_peer_that_is_no_longer_trusted_is_disconnected() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let trust = dir.path().join("trust.pem");
     let put = |names: &[&str]| fs::write(&trust, names.iter().flat_map(|name| fs::read(file(name)).unwrap()).collect::<Vec<u8>>()).unwrap();
     put(&["ca.pem", "self.pem"]);
@@ -73,7 +71,7 @@ fn a_peer_that_is_no_longer_trusted_is_disconnected() {
 
 #[test]
 fn rotating_the_secret_and_certificates_keeps_all_peers() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let put = |name: &str, text: &[u8]| {
         let path = dir.path().join(name);
         fs::write(&path, text).unwrap();

@@ -1,9 +1,7 @@
 //! Runs the recipes in examples/ as competing processes against a real server, which is killed with SIGKILL while locks and queues
 //! are in use.
 
-mod process;
-
-use process::{Process, Server, WAIT_TIMEOUT, data_dir, free_port, poll};
+use crate::process::{Process, Server, WAIT_TIMEOUT, data_dir, free_port, poll};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -233,7 +231,7 @@ fn group_members_see_joins_and_departures() {
     all_see(&[&one, &three], "members: one three");
     // A member that restarts while its old session is alive joins after that session expires.
     let owner = || {
-        let stat = Command::new(process::binary()).args(["stat", "/group/three", "--server", &server.address]).output().unwrap();
+        let stat = Command::new(crate::process::binary()).args(["stat", "/group/three", "--server", &server.address]).output().unwrap();
         String::from_utf8(stat.stdout).unwrap().lines().find(|line| line.starts_with("ephemeralOwner")).expect("a member").to_owned()
     };
     let old_session = owner();

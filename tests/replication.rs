@@ -1,10 +1,8 @@
 //! Basic replication tests with three server processes and a third-party client: writes reach every server, sessions move, servers
 //! restart, and a lagging follower installs a snapshot. Fault injection is in tests/ensemble.
 
-mod process;
-
-use process::ensemble::{Ensemble, EnsembleSpec, Host};
-use process::{SERVING, WAIT_TIMEOUT, despite_connection_loss};
+use crate::process::ensemble::{Ensemble, EnsembleSpec, Host};
+use crate::process::{SERVING, WAIT_TIMEOUT, despite_connection_loss};
 use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 

@@ -1,8 +1,6 @@
 //! Tests of security features with the real binary: an ensemble with TLS on every port, `falconer tls check`, trust store reloads and
 //! the audit log.
 
-mod process;
-
 use falconer::tls::{client_config, read_store};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
@@ -19,7 +17,7 @@ fn falconer(line: &str) -> (i32, String) {
 }
 
 fn falconer_with_input(line: &str, input: &str) -> (i32, String) {
-    let mut command = Command::new(process::binary());
+    let mut command = Command::new(crate::process::binary());
     command.args(line.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary starts");
     // A command that does not read its input may have exited already.
@@ -45,17 +43,17 @@ fn http_get(stream: &mut (impl Read + Write), path: &str) -> String {
 
 #[test]
 fn five_commands_make_a_secured_ensemble() {
-    let dir = process::data_dir();
-    let (certs, base) = (dir.path().join("certs"), process::free_base_port());
+    let dir = crate::process::data_dir();
+    let (certs, base) = (dir.path().join("certs"), crate::process::free_base_port());
     let at = certs.display();
     assert_eq!(falconer(&format!("certs init --dir {at}")).0, 0);
     assert_eq!(falconer(&format!("certs add server --host localhost,127.0.0.1 --dir {at}")).0, 0);
     assert_eq!(falconer(&format!("certs add alice --dir {at}")).0, 0);
-    let mut ensemble = Command::new(process::binary());
+    let mut ensemble = Command::new(crate::process::binary());
     ensemble.args(["ensemble", "--base-port", &base.to_string(), "--certs"]).arg(&certs).arg("--data-dir").arg(dir.path().join("three"));
     ensemble.stdin(Stdio::null()).stderr(Stdio::piped());
     // The command prints its ready line once all three servers serve.
-    let _ensemble = process::Server::spawn(ensemble, base);
+    let _ensemble = crate::process::Server::spawn(ensemble, base);
     let (ca, own) = (format!("--tls-ca {at}/ca.pem"), format!("--tls-cert {at}/alice.pem"));
     assert_eq!(falconer(&format!("create /hello world --server 127.0.0.1:{base} {ca} {own}")), (0, "/hello\n".into()));
     // Opening a session is a write, so the second server has applied the create before it answers the read.
@@ -96,9 +94,9 @@ fn five_commands_make_a_secured_ensemble() {
 
 #[test]
 fn tls_check_explains_each_failure() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let file = |name: &str| format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"));
-    let (port, tls_port) = (process::free_port(), process::free_port());
+    let (port, tls_port) = (crate::process::free_port(), crate::process::free_port());
     let config = dir.path().join("f.toml");
     let text = format!(
         "client.address = '0.0.0.0'\nclient.tls_port = {tls_port}\n[tls]\ncertificate = {:?}\ntrust = {:?}\nrevocations = {:?}\n",
@@ -107,9 +105,9 @@ fn tls_check_explains_each_failure() {
         file("revocations.pem")
     );
     std::fs::write(&config, text).unwrap();
-    let mut command = process::command(&dir.path().join("data"), port);
+    let mut command = crate::process::command(&dir.path().join("data"), port);
     command.arg(&config);
-    let _server = process::Server::spawn(command, port);
+    let _server = crate::process::Server::spawn(command, port);
     let greeter = TcpListener::bind("127.0.0.1:0").unwrap();
     let greets = greeter.local_addr().unwrap();
     std::thread::spawn(move || greeter.incoming().for_each(|stream| drop(stream.unwrap().write_all(b"220 mail ESMTP\r\n"))));
@@ -127,7 +125,7 @@ fn tls_check_explains_each_failure() {
         (with("foreign.pem"), "FAIL the server does not trust the issuer of your certificate"),
         (format!("localhost:{port}"), "FAIL no TLS: this is a plain text client port"),
         (greets.to_string(), "FAIL no TLS: another service sent a plain text greeting: \"220 mail ESMTP\""),
-        (format!("127.0.0.1:{}", process::free_port()), "connection refused"),
+        (format!("127.0.0.1:{}", crate::process::free_port()), "connection refused"),
     ] {
         let (code, said) = falconer(&format!("tls check {asked}"));
         assert!(code == 1 && said.contains(told), "{asked}: {said}");
@@ -167,17 +165,17 @@ fn open_session(port: u16, certificate: &str) -> StreamOwned<ClientConnection, T
 
 #[test]
 fn only_clients_that_are_no_longer_trusted_are_disconnected() {
-    let dir = process::data_dir();
+    let dir = crate::process::data_dir();
     let file = |name: &str| std::fs::read(format!("{}/tests/tls/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    let (trust, port, tls_port) = (dir.path().join("trust.pem"), process::free_port(), process::free_port());
+    let (trust, port, tls_port) = (dir.path().join("trust.pem"), crate::process::free_port(), crate::process::free_port());
     std::fs::write(&trust, [file("ca.pem"), file("self.pem")].concat()).unwrap();
     let config = dir.path().join("f.toml");
     let own = format!("{}/tests/tls/server.pem", env!("CARGO_MANIFEST_DIR"));
     let text = format!("client.tls_port = {tls_port}\n[tls]\ncertificate = {own:?}\ntrust = {trust:?}\n");
     std::fs::write(&config, text).unwrap();
-    let mut command = process::command(&dir.path().join("data"), port);
+    let mut command = crate::process::command(&dir.path().join("data"), port);
     command.arg(&config);
-    let server = process::Server::spawn(command, port);
+    let server = crate::process::Server::spawn(command, port);
     let (mut alice, mut by_hand) = (open_session(tls_port, "alice.pem"), open_session(tls_port, "self.pem"));
     std::fs::write(&trust, file("ca.pem")).unwrap();
     server.signal("-HUP");
@@ -199,13 +197,13 @@ fn audited(file: &Path) -> Vec<String> {
 
 #[test]
 fn the_audit_log_records_each_change_and_its_client() {
-    let dir = process::data_dir();
-    let (log, port) = (dir.path().join("audit.log"), process::free_port());
+    let dir = crate::process::data_dir();
+    let (log, port) = (dir.path().join("audit.log"), crate::process::free_port());
     let config = dir.path().join("f.toml");
     std::fs::write(&config, format!("[audit]\nenabled = true\nfile = {log:?}\n")).unwrap();
-    let mut command = process::command(&dir.path().join("data"), port);
+    let mut command = crate::process::command(&dir.path().join("data"), port);
     command.arg(&config);
-    let server = process::Server::spawn(command, port);
+    let server = crate::process::Server::spawn(command, port);
     let run = |line: &str| falconer(&format!("{line} --server {} --auth digest:bob:verysecret", server.address));
     assert_eq!(run("create /a hidden").0, 0);
     falconer_with_input(&format!("shell --server {} --auth digest:bob:verysecret", server.address), "create -e -s /a/n- hidden\nquit\n");

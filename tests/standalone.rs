@@ -1,9 +1,7 @@
 //! Tests a standalone server with a third-party client: sessions, data, watches, ephemeral nodes, transactions and restarts.
 
-mod process;
-
-use process::timing::Timing;
-use process::{Server, command, data_dir, free_port};
+use crate::process::timing::Timing;
+use crate::process::{Server, command, data_dir, free_port};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use std::collections::BTreeMap;
 use std::io;
@@ -128,7 +126,7 @@ async fn a_restart_keeps_data_and_sessions() {
         let again = connect(&server).await;
         assert_eq!(again.get_data("/kept").await.unwrap().0, b"k");
         assert_eq!(client.session_id(), session);
-        assert_eq!(process::despite_connection_loss(|| client.get_data("/mine")).await.unwrap().0, b"e");
+        assert_eq!(crate::process::despite_connection_loss(|| client.get_data("/mine")).await.unwrap().0, b"e");
     }
 }
 

@@ -211,7 +211,7 @@ impl Member {
 
     fn advance_time(&mut self, ms: u64) {
         self.now_ms += ms;
-        self.shard.begin_turn(self.now_ms);
+        self.shard.begin_iteration(self.now_ms);
         self.shard.tick();
         let wall_ms = self.wall_ms();
         self.node.tick(&self.state, self.now_ms, wall_ms);
@@ -225,7 +225,7 @@ impl Member {
             self.turn();
         }
         while let Some(position) = self.writing.pop_front() {
-            self.node.durable(position, self.now_ms);
+            self.node.on_durable(position, self.now_ms);
             self.turn();
         }
     }
@@ -281,7 +281,7 @@ impl Member {
                 let batch = Arc::new(batch);
                 self.log.push(batch.clone());
                 self.writing.push_back(batch.position());
-                self.node.log_took(batch, now_ms);
+                self.node.on_appended(batch, now_ms);
                 self.effects();
             }
             self.node.flush(now_ms);
@@ -328,7 +328,7 @@ impl Member {
                 self.published = batch.position();
                 self.shard.apply(&Arc::new(CommittedBatch::new(&mut self.state, batch, 1, ME)));
             }
-            SequencerEffect::Down { message, .. } => self.shard.down(message),
+            SequencerEffect::Down { message, .. } => self.shard.on_sequencer_message(message),
             SequencerEffect::Members(_) => {}
             SequencerEffect::Replication(effect) => self.replicate(effect),
         }

@@ -140,7 +140,7 @@ pub enum PipelineMessage {
 #[derive(Clone, Default)]
 pub struct CoreReport {
     pub core: usize,
-    pub figures: ShardStats,
+    pub stats: ShardStats,
     pub zxid: Zxid,
     pub nodes: u64,
     pub ephemerals: u64,
@@ -217,7 +217,7 @@ impl CoreHandle {
     }
 
     /// Records a loop iteration.
-    pub fn turned(&self, now: ClockReading) {
+    pub fn on_iteration(&self, now: ClockReading) {
         self.last_iteration_ms.store(now.ms, Ordering::Relaxed);
     }
 

@@ -6,7 +6,7 @@
 mod data_dir;
 mod takeover;
 
-use crate::admin_server::handler;
+use crate::admin_server;
 use crate::admin_server::http;
 use crate::audit::AuditLog;
 use crate::background::{self, BackgroundThreads};
@@ -128,10 +128,10 @@ pub fn serve_full(
     };
     takeover::leave_unsealed(&disk, &config, is_new)?;
     let listeners = ClientListeners::bind(&config)?;
-    let learners = learners::ZkLearnerListeners::bind(&config.learners)?;
+    let learners = zk_learners::ZkLearnerListeners::bind(&config.learners)?;
     let plan = ResourcePlan::new(SystemLimits::read(&config), &config, &placements)?.with_extra(&extra)?;
     let mut server = ServerShared::new(placements.shards, placements.dedicated(), learners.is_some(), audit_log(&config)?, plan)?;
-    server.feed = Arc::new(FeedHub::new(settings::feed_config(&config, &server.plan)));
+    server.feed = Arc::new(FeedHub::new(core_config::feed_config(&config, &server.plan)));
     server.extra = extra;
     let server = Arc::new(server);
     // Recovery can take minutes, during which liveness probes must be answered.
@@ -211,7 +211,7 @@ struct RecoveredData {
 /// The bound listeners and the certificates for them.
 struct ServerPorts {
     listeners: ClientListeners,
-    learners: Option<learners::ZkLearnerListeners>,
+    learners: Option<zk_learners::ZkLearnerListeners>,
     http: http::HttpServer,
     certificates: Certificates,
 }
@@ -258,18 +258,18 @@ impl RunningServer {
         let promise = recovered.promise();
         let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(state));
-        let queries = admin_thread::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
+        let queries = admin_server::handler::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
-        let (up_ends, ups): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
-        let (downs, down_ends): (Vec<_>, Vec<_>) = (0..count).map(|_| slot_ring(DOWN_RING_SLOTS)).unzip();
+        let (submit_ends, submits): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
+        let (responses, response_ends): (Vec<_>, Vec<_>) = (0..count).map(|_| slot_ring(DOWN_RING_SLOTS)).unzip();
         let milestone = sender.clone();
         let mut ends = Some((
             PipelineChannels {
                 server: server.clone(),
                 commits,
-                ups,
-                downs,
+                submits,
+                responses,
                 disk: disk.clone(),
                 background,
                 advertised: introduction.clone(),
@@ -287,14 +287,16 @@ impl RunningServer {
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
         let (mut cores, budgets) = (Vec::new(), Arc::new(SharedBudgets::default()));
-        for (core, (((commits, up), downs), first_view)) in readers.into_iter().zip(up_ends).zip(down_ends).zip(first_views).enumerate() {
+        for (core, (((commits, submits), responses), first_view)) in
+            readers.into_iter().zip(submit_ends).zip(response_ends).zip(first_views).enumerate()
+        {
             let (queries, kerberos, long_reads) = (queries.clone(), kerberos.clone(), background::long_reads(server.clone(), core)?);
             let archive = archive.clone();
-            let links = ShardChannels { server: server.clone(), core, commits, downs, up, queries, long_reads, archive, kerberos };
+            let links = ShardChannels { server: server.clone(), core, commits, responses, submits, queries, long_reads, archive, kerberos };
             if core == placements.cores().len() {
                 let listeners = learners.take().expect("the extra core exists only for learners");
                 let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
-                let args = learners::ZkLearnerThreadArgs {
+                let args = zk_learners::ZkLearnerThreadArgs {
                     ends: links,
                     listeners,
                     first_view,
@@ -303,7 +305,7 @@ impl RunningServer {
                     progress,
                     milestones,
                 };
-                cores.push(CoreThread::Plain(learners::spawn(args)?));
+                cores.push(CoreThread::Plain(zk_learners::spawn(args)?));
                 continue;
             }
             let args = CoreThreadArgs {

@@ -343,11 +343,11 @@ impl SimProcess {
     /// Takes responses, then applies published batches. The order matters: responses belong between transactions.
     fn hear(&mut self, k: usize, now_ms: u64, mut applied: impl FnMut(&TreeView)) {
         let shard = &mut self.shards[k];
-        shard.replica.begin_turn(now_ms * 1000);
+        shard.replica.begin_iteration(now_ms * 1000);
         while let Some(message) = shard.responses.pop_front() {
             // The response may release a read that sets a watch.
             shard.slept_through = 0;
-            shard.replica.down(message);
+            shard.replica.on_sequencer_message(message);
         }
         while let Some(committed) = self.published.get(shard.applied) {
             let events = (shard.slept_through > 0).then(|| shard.replica.stats().events);
@@ -458,7 +458,7 @@ impl SimProcess {
         self.hear(0, now.ms, applied);
         while let Some(notice) = self.notices.pop_front() {
             match notice {
-                ThreadNotice::Done(done) => self.pipeline.done(done, now),
+                ThreadNotice::Done(done) => self.pipeline.on_task_done(done, now),
                 ThreadNotice::Evicted => self.pipeline.evicted(),
                 ThreadNotice::Answered => self.pipeline.answered(now),
                 ThreadNotice::Swapped => self.pipeline.swapped(now),
@@ -470,12 +470,12 @@ impl SimProcess {
             self.pipeline.scrubbed(view.applied(), view.scrub(), 0, now);
         }
         let SimProcess { pipeline, links, requests, outs, .. } = self;
-        pipeline.turn(&mut SimPipelineInputs { links, requests, outs }, now);
+        pipeline.run_iteration(&mut SimPipelineInputs { links, requests, outs }, now);
         self.carry_out();
         self.links.end_turn();
         self.scrubbing = self.pipeline.next_scrub(now);
         if let Some((roster, _)) = &mut self.roster {
-            roster.update(&self.pipeline.node().replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO));
+            roster.update(&self.pipeline.sequencer().replication_view(self.pipeline.journal().durable().zxid > Zxid::ZERO));
         }
     }
 

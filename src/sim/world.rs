@@ -396,16 +396,16 @@ impl World {
         if self.plan.limited_server() == Some(server) && self.slowness(server) == 1 {
             process.release_applied();
         }
-        process.pipeline.node().assert_invariants();
+        process.pipeline.sequencer().assert_invariants();
         self.check_majority_commits(server, &process.pipeline);
         self.report_durable_state(server, &mut process);
         let outs = std::mem::take(&mut process.outs);
-        let leads = match process.pipeline.node().role_status() {
+        let leads = match process.pipeline.sequencer().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };
         if let Some(epoch) = leads {
-            self.invariants.leads(server, epoch, |position| process.pipeline.node().has(position));
+            self.invariants.leads(server, epoch, |position| process.pipeline.sequencer().has(position));
             self.check_version(server, process.pipeline.journal().superblock().version);
             self.claim_epoch(server, epoch);
         }
@@ -443,7 +443,7 @@ impl World {
             }
             let now = world.clock(server);
             process.pipeline_turn(now, |state| world.agree(server, state));
-            world.check_waits(server, process.pipeline.node());
+            world.check_waits(server, process.pipeline.sequencer());
             let waits = process.pipeline.next_shard_message().is_some() || process.links.has_pending();
             let most_ms = if waits { 1 } else { 50 };
             let next_ms = process.pipeline.deadline_ms(now, most_ms).clamp(now.ms + 1, now.ms + most_ms);

@@ -45,7 +45,7 @@ pub struct DiskFailure {
 
 /// An action for the event loop.
 pub enum JournalEffect {
-    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::written`]. A short write is an error.
+    /// Write the frame durably (`O_DSYNC`) to the slot's file, then call [`Journal::on_written`]. A short write is an error.
     Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
     /// Every batch up to this position is on stable storage.
     Durable(LogPosition),
@@ -256,7 +256,7 @@ impl Journal {
     }
 
     /// Handles the completion of write `op`. This is the only event that makes batches durable.
-    pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    pub fn on_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         let flight = self.in_flight.take().expect("a write is in flight");
         assert_eq!(op, flight.op);

@@ -47,24 +47,24 @@ impl ValidationTask {
 impl Pipeline {
     /// Validates the sequencer's pending large request, if any.
     pub(super) fn check_long_request(&mut self) {
-        if self.config.large_step_nodes.is_some() && self.node.has_queued_check() {
+        if self.config.large_step_nodes.is_some() && self.sequencer.has_queued_check() {
             self.recall_state();
         }
         if self.is_busy() {
             return;
         }
-        let Some(check) = self.node.next_check() else { return };
+        let Some(check) = self.sequencer.next_check() else { return };
         if self.config.large_step_nodes.is_some() {
             self.effects
                 .push_back(PipelineEffect::Work(BackgroundTask::Check(Box::new(ValidationTask { state: self.tree.lend(), check }))));
         } else {
-            self.node.checked(check.run(self.tree.view()));
+            self.sequencer.checked(check.run(self.tree.view()));
         }
     }
 
     pub(super) fn on_validated(&mut self, state: Box<TreeState>, checked: ValidationResult) {
         self.tree.take_back(state, None);
-        self.node.checked(checked);
+        self.sequencer.checked(checked);
         self.publish_unapplied();
     }
 
@@ -97,7 +97,7 @@ impl Pipeline {
     }
 
     /// Returns whether the pipeline waits for the background thread that has the `TreeState`. If so, iterations do nothing until the next
-    /// [`Pipeline::done`].
+    /// [`Pipeline::on_task_done`].
     pub fn is_busy(&self) -> bool {
         self.tree.is_lent() && !self.apply_stage.overlaps()
     }

@@ -35,7 +35,7 @@ impl Pipeline {
         self.recall_state();
         self.apply_stage.abandon();
         self.installing = Some(SnapshotInstall { pointer, evicted: 0, swapped: 0, state: None });
-        if !self.node.can_load_beside(self.tree.memory_bytes(), pointer.bytes) {
+        if !self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes) {
             // The journal has switched, so the next run loads only the new tree.
             return self.effects.push_back(PipelineEffect::StartAgain);
         }
@@ -90,7 +90,7 @@ impl Pipeline {
         if swapped == cores {
             self.installing = None;
             tracing::info!(zxid = %pointer.position.zxid, "loaded the leader's snapshot");
-            self.node.installed(pointer, now.ms);
+            self.sequencer.installed(pointer, now.ms);
             self.drain_effects(now);
         }
     }

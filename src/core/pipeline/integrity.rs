@@ -138,7 +138,7 @@ impl Pipeline {
     }
 
     fn is_in_service(&self) -> bool {
-        self.stage == ShutdownStage::Running && self.installing.is_none() && self.node.serves()
+        self.stage == ShutdownStage::Running && self.installing.is_none() && self.sequencer.serves()
     }
 
     // ---- scrubs
@@ -146,7 +146,7 @@ impl Pipeline {
     /// Returns the view to scrub, if a scrub is due. Call [`TreeView::scrub`] on a background thread, then [`Pipeline::scrubbed`].
     pub fn next_scrub(&mut self, now: ClockReading) -> Option<Arc<TreeView>> {
         let may = self.begun && self.stage == ShutdownStage::Running && self.installing.is_none();
-        let has_memory = self.node.pinned.pressure() == PinPressure::Low;
+        let has_memory = self.sequencer.pinned.pressure() == PinPressure::Low;
         (may && has_memory && self.integrity.schedule.start(now.ms)).then(|| self.tree.view().clone())
     }
 
@@ -192,13 +192,13 @@ impl Pipeline {
 
     /// Replies to each query once this server has caught up with it.
     fn reply_to_digest_queries(&mut self) {
-        let Pipeline { integrity, tree, node, journal, stage, installing, effects, .. } = self;
+        let Pipeline { integrity, tree, sequencer, journal, stage, installing, effects, .. } = self;
         let is_corrupt = integrity.stats.corruption.is_some();
         let reply = |position: LogPosition| {
             if is_corrupt || *stage != ShutdownStage::Running || !journal.superblock().member {
                 return Some(DigestReply::Abstains);
             }
-            let holds = installing.is_none() && node.serves() && tree.position().zxid.min(journal.durable().zxid) >= position.zxid;
+            let holds = installing.is_none() && sequencer.serves() && tree.position().zxid.min(journal.durable().zxid) >= position.zxid;
             let compared = if mutant!(ComparesDifferentZxids) { tree.position() } else { position };
             holds.then(|| DigestReply::Holds(tree.digest_at(compared)))
         };
@@ -217,13 +217,13 @@ impl Pipeline {
     }
 
     fn on_digest_reply(&mut self, peer: u16, round: u64, reply: DigestReply, now: ClockReading) {
-        let Pipeline { integrity: checks, node, config, .. } = self;
+        let Pipeline { integrity: checks, sequencer, config, .. } = self;
         if checks.poll.on_reply(peer, round, reply) {
             tracing::warn!(peer, "the tree's digest differs from that of another server");
             // Without a quorum on either side, only a scrub can show which server is corrupt.
             checks.schedule.request();
         }
-        let is_quorum = |has: &dyn Fn(u16) -> bool| node.is_quorum(has);
+        let is_quorum = |has: &dyn Fn(u16) -> bool| sequencer.is_quorum(has);
         if let Some(zxid) = checks.poll.outvoted(&is_quorum).filter(|_| !mutant!(MinorityKeepsServing)) {
             self.withdraw(Corruption::Minority { zxid }, now);
         } else if let Some(zxid) = checks.poll.confirmed(config.server, &is_quorum).filter(|_| !checks.is_confirmed) {
@@ -247,18 +247,18 @@ impl Pipeline {
         self.cancel_snapshot();
         self.effects.extend([CoreControl::Leave, CoreControl::Evict].map(PipelineEffect::TellAll));
         self.stage = ShutdownStage::Leaving;
-        self.node.leave();
+        self.sequencer.leave();
     }
 
     fn advance_withdrawal(&mut self, now: ClockReading) {
         let Some(mut withdrawal) = self.integrity.withdrawal.take() else { return };
         // The server acknowledges nothing once it has left, so its log now ends at or after its last acknowledgement.
-        if withdrawal.was_serving && self.node.has_left() && !std::mem::replace(&mut withdrawal.has_asked, true) {
+        if withdrawal.was_serving && self.sequencer.has_left() && !std::mem::replace(&mut withdrawal.has_asked, true) {
             self.send_digest_queries(self.journal.appended(), None);
         }
         let is_dispensable = match withdrawal.has_asked {
             true if mutant!(CorruptServerAlwaysQuarantines) => Some(true),
-            true => self.integrity.poll.quorum_holds_log(&|has| self.node.is_quorum(has)),
+            true => self.integrity.poll.quorum_holds_log(&|has| self.sequencer.is_quorum(has)),
             false => (!withdrawal.was_serving).then_some(false),
         };
         if is_dispensable == Some(true) {

@@ -1,8 +1,8 @@
 //! The write pipeline: connects the sequencer, which orders writes, to the journal, which stores them, and applies commits to the
 //! `TreeState`.
 //!
-//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::written`] for each completed log write,
-//! [`Pipeline::done`] and similar methods for messages from other threads, and [`Pipeline::turn`] once its shard has applied what was
+//! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::on_log_written`] for each completed log write,
+//! [`Pipeline::on_task_done`] and similar methods for messages from other threads, and [`Pipeline::run_iteration`] once its shard has applied what was
 //! published. After each call the host executes the effects and delivers the shard messages.
 
 use super::apply_stage::ApplyStage;
@@ -67,7 +67,7 @@ struct SnapshotInProgress {
 pub struct Pipeline {
     pub(super) config: PipelineConfig,
     pub(super) tree: AppliedTree,
-    pub(super) node: Sequencer,
+    pub(super) sequencer: Sequencer,
     pub(super) journal: Journal,
     /// Journal effects not yet handled.
     journal_effects: Vec<log::JournalEffect>,
@@ -94,12 +94,12 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new(config: PipelineConfig, tree: AppliedTree, mut node: Sequencer, journal: Journal) -> Pipeline {
-        node.restore_admissions(tree.state());
+    pub fn new(config: PipelineConfig, tree: AppliedTree, mut sequencer: Sequencer, journal: Journal) -> Pipeline {
+        sequencer.restore_admissions(tree.state());
         Pipeline {
             config,
             tree,
-            node,
+            sequencer,
             journal,
             journal_effects: Vec::new(),
             effects: VecDeque::new(),
@@ -128,7 +128,7 @@ impl Pipeline {
     /// Replaces the configured server list of an ensemble member.
     #[doc(hidden)]
     pub fn set_server_list(&mut self, configured: falconer_wire::members::Members) {
-        self.node.set_server_list(configured);
+        self.sequencer.set_server_list(configured);
     }
 
     /// Connects the pipeline to its server's change feed. Call before the first batch is applied.
@@ -141,8 +141,8 @@ impl Pipeline {
         &self.tree
     }
 
-    pub fn node(&self) -> &Sequencer {
-        &self.node
+    pub fn sequencer(&self) -> &Sequencer {
+        &self.sequencer
     }
 
     pub fn journal(&self) -> &Journal {
@@ -155,7 +155,7 @@ impl Pipeline {
 
     /// Returns whether this server is the leader.
     fn leads(&self) -> bool {
-        matches!(self.node.role_status(), RoleStatus::Leading { .. })
+        matches!(self.sequencer.role_status(), RoleStatus::Leading { .. })
     }
 
     /// Returns the source for a backup, or `None` while the tree is being replaced.
@@ -173,7 +173,7 @@ impl Pipeline {
 
     /// Ends a local session of this server on an operator's request. Returns false if there is no such session.
     pub fn end_local_session(&mut self, session: i64, now: ClockReading) -> bool {
-        let ended = self.node.end_if_local(session);
+        let ended = self.sequencer.end_if_local(session);
         self.drain_effects(now);
         ended
     }
@@ -212,41 +212,41 @@ impl Pipeline {
     /// thread has the tree or builds another, whose memory is not counted yet.
     pub fn cap_tree_bytes(&mut self, bytes: usize, now: ClockReading) {
         if self.installing.is_none() && self.unapplied.is_empty() && !self.is_busy() {
-            self.node.cap_tree_bytes(bytes);
+            self.sequencer.cap_tree_bytes(bytes);
             self.drain_effects(now);
         }
     }
 
     /// Reports the completion of a log write.
-    pub fn written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
+    pub fn on_log_written(&mut self, op: LogWriteId, result: Result<(), Errno>, now: ClockReading) {
         self.timeline.write_ended(now.us);
-        self.journal.written(op, result, now.ms, &mut self.journal_effects);
+        self.journal.on_written(op, result, now.ms, &mut self.journal_effects);
         self.drain_effects(now);
     }
 
     /// Runs one loop iteration: orders the new requests and starts the next log write.
-    pub fn turn(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
+    pub fn run_iteration(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         if self.is_busy() {
-            self.node.keep_alive(now.ms);
+            self.sequencer.keep_alive(now.ms);
             return self.drain_effects(now);
         }
-        self.node.begin_iteration(std::iter::from_fn(|| arrivals.next_receiving()), now.ms);
-        self.node.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
+        self.sequencer.begin_iteration(std::iter::from_fn(|| inputs.next_receiving()), now.ms);
+        self.sequencer.view_applied(self.tree.view(), self.tree.memory_bytes(), now.ms, now.wall_ms);
         self.release_old_versions();
-        self.take_peer_events(arrivals, now);
+        self.take_peer_events(inputs, now);
         self.advance_shutdown(now);
         if self.stage != ShutdownStage::Leaving {
-            self.take_requests(arrivals, now);
+            self.take_requests(inputs, now);
         }
         self.tick(now);
         self.drain_effects(now);
         self.check_long_request();
-        self.node.hold_open_batch(self.commit_window.holds(self.node.open_txns(), now.us));
+        self.sequencer.hold_open_batch(self.commit_window.holds(self.sequencer.open_txns(), now.us));
         self.append(now);
-        self.node.flush(now.ms);
+        self.sequencer.flush(now.ms);
         self.drain_effects(now);
         if self.begun {
-            self.node.set_space_low(self.journal.space_low());
+            self.sequencer.set_space_low(self.journal.space_low());
             if self.maintained_ms.replace(now.ms) != Some(now.ms) {
                 self.maintain_log(now);
             }
@@ -256,40 +256,41 @@ impl Pipeline {
 
     /// Asks background jobs for their views if those pin too much memory.
     fn release_old_versions(&mut self) {
-        match self.node.pinned.pressure() {
+        match self.sequencer.pinned.pressure() {
             PinPressure::Low => return,
             PinPressure::High => self.tree.view().recall_older_views(),
             PinPressure::Exhausted => self.tree.view().revoke_older_views(),
         }
-        if self.writing.as_ref().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed)) && self.node.pinned.take_snapshot_abort()
+        if self.writing.as_ref().is_some_and(|writing| writing.keep_going.load(Ordering::Relaxed))
+            && self.sequencer.pinned.take_snapshot_abort()
         {
             self.cancel_snapshot();
         }
     }
 
-    fn take_peer_events(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
+    fn take_peer_events(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         for taken in 0.. {
-            let Some(event) = arrivals.next_news() else { return };
+            let Some(event) = inputs.next_news() else { return };
             if taken % REQUESTS_PER_PREFETCH == 0 {
-                self.prefetch_forwarded(arrivals);
+                self.prefetch_forwarded(inputs);
             }
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
                     self.integrity.poll.on_peer_up(peer, version);
-                    self.node.peer_up(peer, version, now.ms);
+                    self.sequencer.peer_up(peer, version, now.ms);
                 }
                 PeerEvent::Down { peer, .. } => {
                     self.integrity.poll.on_peer_down(peer);
-                    self.node.peer_down(peer, now.ms);
+                    self.sequencer.peer_down(peer, now.ms);
                 }
                 PeerEvent::Message { peer, frame } => {
                     let taken = match frame.batch {
                         None if is_digest_frame(&frame.fields) => self.on_digest_frame(peer, &frame.fields, now),
-                        batch => self.node.peer_frame(peer, &frame.fields, batch, self.tree.view(), now.ms, now.wall_ms),
+                        batch => self.sequencer.peer_frame(peer, &frame.fields, batch, self.tree.view(), now.ms, now.wall_ms),
                     };
                     if taken.is_none() {
-                        arrivals.refuse(peer, "received a malformed message");
+                        inputs.refuse(peer, "received a malformed message");
                     }
                 }
             }
@@ -297,9 +298,9 @@ impl Pipeline {
     }
 
     /// Prefetches the nodes of the next writes that followers have forwarded.
-    fn prefetch_forwarded(&self, arrivals: &impl PipelineInputs) {
-        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.node.proposes()) else { return };
-        arrivals.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
+    fn prefetch_forwarded(&self, inputs: &impl PipelineInputs) {
+        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return };
+        inputs.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
             if let Ok(PeerMessage::Forward { submit, .. }) = PeerMessage::decode(fields)
                 && let Some(submit) = SubmitRequest::unvalidated(submit)
             {
@@ -310,18 +311,18 @@ impl Pipeline {
 
     /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.
     pub fn admits(&self) -> bool {
-        self.stage != ShutdownStage::Leaving && self.shard_messages.is_empty() && self.node.admits()
+        self.stage != ShutdownStage::Leaving && self.shard_messages.is_empty() && self.sequencer.admits()
     }
 
-    fn take_requests(&mut self, arrivals: &mut impl PipelineInputs, now: ClockReading) {
+    fn take_requests(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         if !self.shard_messages.is_empty() {
             return;
         }
-        let is_log_idle = self.journal.ready() && self.node.open_txns() == 0;
+        let is_log_idle = self.journal.ready() && self.sequencer.open_txns() == 0;
         let groups = if is_log_idle { REQUESTS_BEFORE_FIRST_WRITE } else { REQUESTS_PER_ITERATION } / REQUESTS_PER_PREFETCH;
         for shard in 0..self.config.cores {
             for _ in 0..groups {
-                if !self.node.admits() || !self.take_group(arrivals, shard, now) {
+                if !self.sequencer.admits() || !self.take_group(inputs, shard, now) {
                     break;
                 }
             }
@@ -329,10 +330,10 @@ impl Pipeline {
     }
 
     /// Orders up to [`REQUESTS_PER_PREFETCH`] requests of one shard, and returns whether there were that many.
-    fn take_group(&mut self, arrivals: &mut impl PipelineInputs, shard: usize, now: ClockReading) -> bool {
-        let (Pipeline { node, tree, .. }, mut count) = (self, REQUESTS_PER_PREFETCH);
-        if let Some(mut prefetch) = tree.view().prefetch().filter(|_| node.proposes()) {
-            arrivals.peek(shard, count, |record| {
+    fn take_group(&mut self, inputs: &mut impl PipelineInputs, shard: usize, now: ClockReading) -> bool {
+        let (Pipeline { sequencer, tree, .. }, mut count) = (self, REQUESTS_PER_PREFETCH);
+        if let Some(mut prefetch) = tree.view().prefetch().filter(|_| sequencer.proposes()) {
+            inputs.peek(shard, count, |record| {
                 if let (None, record) = ShardLookups::split(record)
                     && let ToSequencer::Submit(submit) = ToSequencer::decode(record)
                 {
@@ -340,28 +341,28 @@ impl Pipeline {
                 }
             });
         }
-        arrivals.requests(shard, count, |record| {
+        inputs.requests(shard, count, |record| {
             let (lookups, record) = ShardLookups::split(record);
-            node.on_shard_record(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
+            sequencer.on_shard_record(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);
             count -= 1;
-            node.admits()
+            sequencer.admits()
         });
         count == 0
     }
 
     fn tick_due_ms(&self) -> u64 {
-        self.next_tick_ms.min(self.node.pause_end_ms())
+        self.next_tick_ms.min(self.sequencer.pause_end_ms())
     }
 
     fn tick(&mut self, now: ClockReading) {
         // A standalone server has no replication deadlines; only the regular tick applies.
-        let due = now.ms >= self.tick_due_ms() || self.node.has_more() || !self.config.alone && now.ms >= self.node.deadline_ms();
+        let due = now.ms >= self.tick_due_ms() || self.sequencer.has_more() || !self.config.alone && now.ms >= self.sequencer.deadline_ms();
         let stopped = self.stage == ShutdownStage::Leaving && self.config.alone;
         if due && self.begun && !stopped {
             self.next_tick_ms = (now.ms + 1).next_multiple_of(self.config.tick_ms);
             self.feed.update_stats(|stats| stats.oldest = self.journal.history_base());
-            self.node.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
-            self.tick_stage(self.node.is_reaping_due(now.ms));
+            self.sequencer.view_tick(self.tree.view(), self.tree.state_if_home(), now.ms, now.wall_ms);
+            self.tick_stage(self.sequencer.is_reaping_due(now.ms));
             if self.installing.is_none() && self.shard_messages.is_empty() && !self.tree.is_lent() {
                 self.compact(now);
             }
@@ -378,20 +379,20 @@ impl Pipeline {
             }
         } else if is_idle {
             self.tree.state_mut().drop_spares();
-            self.node.drop_spares();
+            self.sequencer.drop_spares();
         }
     }
 
     /// Passes the next batches to the journal while it is ready for them.
     fn append(&mut self, now: ClockReading) {
         while self.journal.ready()
-            && let Some(batch) = self.node.next_batch()
+            && let Some(batch) = self.sequencer.next_batch()
         {
             assert!(self.installing.is_none(), "no batch of the old log remains while a snapshot is installed");
-            let Pipeline { journal, node, journal_effects: wanted, .. } = self;
-            for batch in journal.append(batch, |bytes| node.next_batch_within(bytes), wanted) {
+            let Pipeline { journal, sequencer, journal_effects: wanted, .. } = self;
+            for batch in journal.append(batch, |bytes| sequencer.next_batch_within(bytes), wanted) {
                 self.timeline.ordered(&batch, self.leads(), now.us);
-                self.node.log_took(batch, now.ms);
+                self.sequencer.on_appended(batch, now.ms);
             }
             self.drain_effects(now);
         }
@@ -407,18 +408,18 @@ impl Pipeline {
             return;
         }
         let snapshot = self.journal.superblock().snapshot;
-        self.node.log_kept(self.journal.log_base(), snapshot);
-        self.journal.retain(self.node.held_by_others());
+        self.sequencer.log_kept(self.journal.log_base(), snapshot);
+        self.journal.retain(self.sequencer.held_by_others());
         // Only committed batches are applied; a follower's log may hold more.
-        let from_zxid = self.journal.durable().zxid.min(self.node.committed());
+        let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
         // Under load the apply stage never catches up with the log.
         let applied = self.tree.position().zxid;
         let has_come = (applied >= from_zxid || self.apply_stage.is_applying()) && from_zxid.min(applied) > floor;
         let may = self.stage == ShutdownStage::Running
             && self.integrity.allows_snapshot()
-            && self.node.pinned.pressure() != PinPressure::Exhausted;
-        if may && has_come && self.node.serves() && self.journal.wants_snapshot() {
+            && self.sequencer.pinned.pressure() != PinPressure::Exhausted;
+        if may && has_come && self.sequencer.serves() && self.journal.wants_snapshot() {
             self.begin_snapshot(now);
         }
     }
@@ -442,7 +443,7 @@ impl Pipeline {
     /// Routes effects between the sequencer and the journal until both are idle, and queues the remaining ones for the host.
     #[inline]
     pub(super) fn drain_effects(&mut self, now: ClockReading) {
-        if self.node.has_effects() || !self.journal_effects.is_empty() {
+        if self.sequencer.has_effects() || !self.journal_effects.is_empty() {
             self.route_effects(now);
         }
     }
@@ -450,7 +451,7 @@ impl Pipeline {
     fn route_effects(&mut self, now: ClockReading) {
         self.maintained_ms = None;
         loop {
-            while let Some(effect) = self.node.next_effect() {
+            while let Some(effect) = self.sequencer.next_effect() {
                 self.on_sequencer_effect(effect, now);
             }
             if self.journal_effects.is_empty() {
@@ -472,10 +473,10 @@ impl Pipeline {
             }
             log::JournalEffect::Durable(position) => {
                 self.timeline.durable(position.zxid, now.us);
-                self.node.durable(position, now.ms);
+                self.sequencer.on_durable(position, now.ms);
             }
             log::JournalEffect::Background(job) => self.effects.push_back(PipelineEffect::Work(BackgroundTask::Job(job))),
-            log::JournalEffect::Promised(promise) => self.node.promised(promise, now.ms),
+            log::JournalEffect::Promised(promise) => self.sequencer.promised(promise, now.ms),
             log::JournalEffect::Installed(pointer) => self.begin_install(pointer),
             log::JournalEffect::Fatal(failure) => self.effects.push_back(PipelineEffect::Fatal(failure)),
         }
@@ -485,7 +486,7 @@ impl Pipeline {
         match effect {
             SequencerEffect::Publish(batch) => {
                 assert!(self.installing.is_none(), "nothing is published while a snapshot is installed");
-                self.commit_window.on_commit(batch.txns().len(), self.node.open_txns());
+                self.commit_window.on_commit(batch.txns().len(), self.sequencer.open_txns());
                 let times = self.timeline.committed(&batch, self.leads(), now.us);
                 self.publish(batch, times);
             }
@@ -519,7 +520,7 @@ impl Pipeline {
             }
             zab::ZabEffect::WriteSnapshot { pointer, offset, bytes, last } => {
                 if !self.prepare_to_receive(&pointer) {
-                    return self.node.snapshot_wrote(pointer, None, now.ms);
+                    return self.sequencer.snapshot_wrote(pointer, None, now.ms);
                 }
                 if offset == 0 {
                     tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
@@ -544,14 +545,14 @@ impl Pipeline {
     // ---- background completions
 
     /// Reports the completion of a background task.
-    pub fn done(&mut self, done: TaskResult, now: ClockReading) {
+    pub fn on_task_done(&mut self, done: TaskResult, now: ClockReading) {
         self.maintained_ms = None;
         match done {
             TaskResult::Job(result) => self.journal.background_done(result, now.ms, &mut self.journal_effects),
             TaskResult::SnapshotWritten(result) => {
                 if let Some(writing) = self.writing.take() {
                     self.timeline.snapshot(now.ms - writing.since_ms);
-                    self.node.pinned.on_snapshot_written();
+                    self.sequencer.pinned.on_snapshot_written();
                 }
                 self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
             }
@@ -561,7 +562,7 @@ impl Pipeline {
                 }
                 self.journal.snapshot_cancelled();
             }
-            TaskResult::SnapshotReceived(pointer) if self.node.can_load_beside(self.tree.memory_bytes(), pointer.bytes) => {
+            TaskResult::SnapshotReceived(pointer) if self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes) => {
                 let (cluster, hash_seed) = (self.journal.superblock().cluster, self.config.hash_seed);
                 self.effects.push_back(PipelineEffect::Work(BackgroundTask::Verify { pointer, cluster, hash_seed }));
             }
@@ -569,19 +570,19 @@ impl Pipeline {
                 self.journal.install(pointer, &mut self.journal_effects)
             }
             TaskResult::SnapshotReceived(pointer) | TaskResult::SnapshotVerified(pointer) => {
-                self.node.snapshot_wrote(pointer, None, now.ms)
+                self.sequencer.snapshot_wrote(pointer, None, now.ms)
             }
-            TaskResult::PieceStored { pointer, end } => self.node.snapshot_wrote(pointer, end, now.ms),
+            TaskResult::PieceStored { pointer, end } => self.sequencer.snapshot_wrote(pointer, end, now.ms),
             TaskResult::PieceRead { peer, pointer, offset, bytes } => {
-                self.node.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms)
+                self.sequencer.snapshot_read(peer, pointer, offset, bytes.as_deref(), now.ms)
             }
             TaskResult::Loaded(state) => self.on_loaded(state),
             TaskResult::Applied((state, committed)) => self.on_applied(state, committed),
             TaskResult::Staged(result) => self.on_staged(result),
             TaskResult::Checked(done) => self.on_validated(done.0, done.1),
             TaskResult::Replaced(made) => self.on_replaced(made),
-            TaskResult::Fed { token, batches } => self.node.on_batches_read(token, batches, now.ms),
-            TaskResult::Found { peer, missing, batch } => self.node.found(peer, missing, batch, now.ms),
+            TaskResult::Fed { token, batches } => self.sequencer.on_batches_read(token, batches, now.ms),
+            TaskResult::Found { peer, missing, batch } => self.sequencer.found(peer, missing, batch, now.ms),
             TaskResult::Filled => self.effects.push_back(PipelineEffect::StartAgain),
         }
         self.drain_effects(now);
@@ -589,7 +590,7 @@ impl Pipeline {
 
     /// Reuses the buffer of a batch that all shards have applied and nothing else references.
     pub fn recycle(&mut self, batch: Batch) {
-        self.node.recycle(batch);
+        self.sequencer.recycle(batch);
     }
 
     // ---- deadlines
@@ -608,10 +609,12 @@ impl Pipeline {
         let later = |ms: u64| if ms > now.ms { ms } else { now.ms + timeout_ms };
         // Nothing is due before `begin`, which wakes the loop itself.
         let tick_ms = if self.begun { self.tick_due_ms() } else { now.ms + self.config.tick_ms };
-        let node_ms = (!self.config.alone && self.begun).then(|| later(self.node.deadline_ms()));
+        let sequencer_ms = (!self.config.alone && self.begun).then(|| later(self.sequencer.deadline_ms()));
         let window_ms = self.commit_window.end_us().map(|us| us.div_ceil(1000));
-        let first =
-            [node_ms, window_ms, self.node.pinned.pause_end_ms(), self.journal.deadline_ms().map(later)].into_iter().flatten().min();
+        let first = [sequencer_ms, window_ms, self.sequencer.pinned.pause_end_ms(), self.journal.deadline_ms().map(later)]
+            .into_iter()
+            .flatten()
+            .min();
         first.map_or(tick_ms, |ms| ms.min(tick_ms))
     }
 }

@@ -56,7 +56,7 @@ pub struct ClockReading {
 
 /// An action that the host performs for the pipeline, in the order emitted.
 pub enum PipelineEffect {
-    /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Pipeline::written`]. A short write is an error.
+    /// Write the frame to the slot's file, durably (O_DSYNC), then call [`Pipeline::on_log_written`]. A short write is an error.
     Write { op: LogWriteId, slot: u32, offset: u64, frame: LogWriteBuffer },
     /// Send a message on the link to `peer`.
     Send { peer: u16, message: EncodedPeerMessage },
@@ -64,7 +64,7 @@ pub enum PipelineEffect {
     Members(Members),
     /// Close the link to `peer`. A new one may be established at once.
     Disconnect { peer: u16, why: &'static str },
-    /// Run the task in its lane, after earlier tasks, then call [`Pipeline::done`].
+    /// Run the task in its lane, after earlier tasks, then call [`Pipeline::on_task_done`].
     Work(BackgroundTask),
     /// Send the control message to every core, after earlier ones.
     TellAll(CoreControl),

@@ -44,7 +44,7 @@ impl Pipeline {
             Ok(state) => {
                 falconer_wire::mark!("tree replaced");
                 tracing::warn!(nodes = state.node_count(), "restore replaced the tree and closed all sessions");
-                self.node.forget_sessions();
+                self.sequencer.forget_sessions();
             }
             Err(bad) => tracing::warn!(error = %bad, "restore failed: invalid snapshot"),
         }

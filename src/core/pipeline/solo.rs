@@ -270,7 +270,7 @@ impl SoloServer {
     /// Runs a pipeline iteration, and another whenever the `TreeState` returns from a background task.
     fn turn(&mut self) {
         loop {
-            self.pipeline.turn(&mut &mut self.submitted[..], self.now);
+            self.pipeline.run_iteration(&mut &mut self.submitted[..], self.now);
             let was_busy = self.pipeline.is_busy();
             self.execute_effects();
             if !was_busy || self.pipeline.is_busy() {
@@ -283,7 +283,7 @@ impl SoloServer {
     pub fn publish(&mut self) -> bool {
         let had_write = self.write.is_some();
         while let Some(op) = self.write.take() {
-            self.pipeline.written(op, Ok(()), self.now);
+            self.pipeline.on_log_written(op, Ok(()), self.now);
             self.execute_effects();
             self.turn();
         }
@@ -348,7 +348,7 @@ impl SoloServer {
             let moved = self.commit() | self.act();
             let has_submits = self.learners.as_mut().is_some_and(|learners| !learners.submits().is_empty());
             let takes_more = !self.pipeline.is_busy() && !self.submitted.iter().all(SoloSubmitQueue::is_empty);
-            if !moved && !has_submits && !takes_more && self.pipeline.node().serves() {
+            if !moved && !has_submits && !takes_more && self.pipeline.sequencer().serves() {
                 return;
             }
         }
@@ -358,7 +358,7 @@ impl SoloServer {
     pub fn without_background(&mut self, meanwhile: impl FnOnce(&mut SoloServer)) {
         self.stalled = Some(Vec::new());
         meanwhile(self);
-        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.done(run_without_disk(task), self.now));
+        self.stalled.take().into_iter().flatten().for_each(|task| self.pipeline.on_task_done(run_without_disk(task), self.now));
         self.settle();
     }
 
@@ -366,7 +366,7 @@ impl SoloServer {
     pub fn pass(&mut self, ms: u64) {
         self.now = ClockReading { ms: self.now.ms + ms, us: self.now.us + ms * 1000, wall_ms: self.now.wall_ms + ms as i64 };
         for shard in &mut self.shards {
-            shard.begin_turn(self.now.us);
+            shard.begin_iteration(self.now.us);
             shard.tick();
         }
         if let Some(learners) = &mut self.learners {
@@ -412,7 +412,7 @@ impl SoloServer {
             match effect {
                 PipelineEffect::Write { op, .. } => self.write = Some(op),
                 PipelineEffect::Work(task) if let Some(stalled) = &mut self.stalled => stalled.push(task),
-                PipelineEffect::Work(task) => self.pipeline.done(run_without_disk(task), self.now),
+                PipelineEffect::Work(task) => self.pipeline.on_task_done(run_without_disk(task), self.now),
                 PipelineEffect::Members(_) => {}
                 _ => unreachable!("a standalone server has no peers, and this disk never fails"),
             }
@@ -421,7 +421,7 @@ impl SoloServer {
             match message {
                 ShardMessage::Answer { shard, message } => match &mut self.learners {
                     Some(learners) if usize::from(*shard) + 1 == self.shards.len() => learners.down(*message),
-                    _ => self.shards[usize::from(*shard)].down(*message),
+                    _ => self.shards[usize::from(*shard)].on_sequencer_message(*message),
                 },
                 ShardMessage::Batch(committed) => {
                     self.published.iter_mut().for_each(|waiting| waiting.push_back(committed.clone()));

@@ -31,7 +31,7 @@ impl Pipeline {
         if self.integrity.has_withdrawn() {
             return;
         }
-        if self.node.transfer_before_shutdown() {
+        if self.sequencer.transfer_before_shutdown() {
             self.stage = ShutdownStage::HandingOver { stopped_ms: now.ms };
         } else {
             self.dismiss_clients(now.ms);
@@ -52,14 +52,14 @@ impl Pipeline {
     }
 
     pub(super) fn advance_shutdown(&mut self, now: ClockReading) {
-        let follows = || matches!(self.node.role_status(), RoleStatus::Following { serving: true, .. });
+        let follows = || matches!(self.sequencer.role_status(), RoleStatus::Following { serving: true, .. });
         match self.stage {
             ShutdownStage::HandingOver { stopped_ms } if follows() || now.ms >= stopped_ms + LEADER_TRANSFER_MS => {
                 self.dismiss_clients(stopped_ms)
             }
             ShutdownStage::Answering { stopped_ms, cores_left } if cores_left == 0 || now.ms >= stopped_ms + ANSWERS_MS => {
                 self.stage = ShutdownStage::Leaving;
-                self.node.leave();
+                self.sequencer.leave();
             }
             _ => {}
         }
@@ -73,7 +73,7 @@ impl Pipeline {
         self.stage == ShutdownStage::Leaving
             && written
             && quiet
-            && self.node.has_left()
+            && self.sequencer.has_left()
             && self.shard_messages.is_empty()
             && !self.is_busy()
             && !self.apply_stage.is_applying()

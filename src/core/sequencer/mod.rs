@@ -685,9 +685,9 @@ impl Sequencer {
     }
 
     /// Reports that the log has accepted the batch.
-    pub fn log_took(&mut self, batch: Arc<Batch>, now_ms: u64) {
+    pub fn on_appended(&mut self, batch: Arc<Batch>, now_ms: u64) {
         if batch.position().zxid > self.zab.appended().zxid {
-            self.zab.log_took(batch);
+            self.zab.on_appended(batch);
             self.drain_zab_effects(now_ms);
         }
     }
@@ -701,7 +701,7 @@ impl Sequencer {
             let Some(batch) = self.proposals.send_ahead(&self.zab) else { return };
             falconer_wire::mark!("batch replicated before the leader logs it");
             self.pinned.charge(batch.bytes().len());
-            self.zab.log_took(batch);
+            self.zab.on_appended(batch);
             self.drain_zab_effects(now_ms);
         }
     }
@@ -715,8 +715,8 @@ impl Sequencer {
     }
 
     /// Reports that the local log is durable up to `position`.
-    pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
-        self.zab.durable(position, now_ms);
+    pub fn on_durable(&mut self, position: LogPosition, now_ms: u64) {
+        self.zab.on_durable(position, now_ms);
         self.drain_zab_effects(now_ms);
     }
 

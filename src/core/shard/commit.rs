@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 impl Shard {
     /// Applies a committed batch: sends each transaction's watch events and then its response, and finally advances the view of the tree.
-    /// Responses emitted before the batch must already have been passed to `down`, because some belong between its transactions.
+    /// Responses emitted before the batch must be passed to `on_sequencer_message` first, because some belong between its transactions.
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         self.record_history(committed);
         for (index, (txn, step)) in committed.steps().enumerate() {
@@ -225,7 +225,7 @@ impl Shard {
     }
 
     /// Handles a message from the sequencer that is not a transaction.
-    pub fn down(&mut self, message: FromSequencer) {
+    pub fn on_sequencer_message(&mut self, message: FromSequencer) {
         match message {
             FromSequencer::Route { number, open } => self.on_leader_generation(number, open),
             FromSequencer::Quorum { is_lost } => self.on_quorum_change(is_lost),

@@ -172,7 +172,7 @@ impl Shard {
     }
 
     /// Starts a loop iteration at the monotonic time `now_us`.
-    pub fn begin_turn(&mut self, now_us: u64) {
+    pub fn begin_iteration(&mut self, now_us: u64) {
         (self.iteration, self.now_us, self.now_ms) = (self.iteration + 1, now_us, now_us / 1000);
         self.metrics.begin_iteration(now_us);
         self.scheduler.begin_iteration(self.now_ms);
@@ -254,13 +254,13 @@ impl Shard {
         self.audit.take_lines()
     }
 
-    /// Returns whether this iteration produced responses whose latency [`Shard::end_turn`] must record.
-    pub fn has_answered(&self) -> bool {
+    /// Returns whether this iteration produced responses whose latency [`Shard::end_iteration`] must record.
+    pub fn has_responses(&self) -> bool {
         self.metrics.has_unsent_responses()
     }
 
     /// Ends a loop iteration after its responses have been sent.
-    pub fn end_turn(&mut self, now_us: u64) {
+    pub fn end_iteration(&mut self, now_us: u64) {
         self.metrics.end_iteration(now_us);
         self.exchange_usage();
     }

@@ -233,7 +233,7 @@ impl<'d, D: Disk> LogTestServer<'d, D> {
                 match effect {
                     JournalEffect::Write { op, slot, offset, frame } => {
                         let result = write(self.disk, slot, offset, frame.bytes());
-                        self.journal.written(op, result, self.now_ms, &mut effects);
+                        self.journal.on_written(op, result, self.now_ms, &mut effects);
                     }
                     JournalEffect::Durable(position) => model.acked = model.count_to(position),
                     JournalEffect::Background(job) => {

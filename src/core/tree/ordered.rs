@@ -171,7 +171,9 @@ impl<'a> BTreeBlock<'a> {
     /// Returns whether the entry at `at` is less than `key`, or with `OR_EQUAL` not greater, and the offset after its key.
     #[inline(always)]
     fn precedes<const OR_EQUAL: bool>(&self, at: usize, key: SearchKey<'_>) -> (bool, usize) {
-        if let Some(&[len @ ..LONG, ref head @ ..]) = self.padded[at..].first_chunk::<17>() {
+        if let Some(&[len, ref head @ ..]) = self.padded[at..].first_chunk::<17>()
+            && len != LONG
+        {
             let prefix = u128::from_be_bytes(*head) & PREFIX_MASKS[usize::from(len).min(16)];
             if prefix != key.prefix {
                 return (prefix < key.prefix, at + 1 + usize::from(len));

@@ -326,7 +326,7 @@ impl Zab {
 
     /// Reports an appended batch, from [`Zab::next_batch`] or proposed by this leader. A proposal may reach the log later, in the same
     /// order: it is replicated at once, so a slow leader disk does not delay followers.
-    pub fn log_took(&mut self, batch: Arc<Batch>) {
+    pub fn on_appended(&mut self, batch: Arc<Batch>) {
         let cx = &mut self.cx;
         cx.voters.on_append(&batch);
         cx.watermarks.on_append(&batch);
@@ -349,7 +349,7 @@ impl Zab {
     }
 
     /// Reports that the log is durable up to `position`.
-    pub fn durable(&mut self, position: LogPosition, now_ms: u64) {
+    pub fn on_durable(&mut self, position: LogPosition, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         if let Some(since_ms) = cx.log.unsynced().0 {
             cx.timeouts.on_disk_write(now_ms.saturating_sub(since_ms));

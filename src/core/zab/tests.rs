@@ -98,12 +98,12 @@ impl ZabTestNet {
         let server = self.servers.get_mut(&id).unwrap();
         while !stalled && let Some(batch) = server.zab.next_batch() {
             let batch = Arc::new(batch);
-            server.zab.log_took(batch.clone());
+            server.zab.on_appended(batch.clone());
             server.log.push(batch.clone());
             server.writing.push_back(batch);
         }
         while let Some(batch) = server.writing.pop_front_if(|_| !stuck) {
-            server.zab.durable(batch.position(), now_ms);
+            server.zab.on_durable(batch.position(), now_ms);
         }
         if server.writing.is_empty() {
             server.zab.yield_to_others(now_ms);
@@ -173,7 +173,7 @@ impl ZabTestNet {
     fn propose_op(&mut self, leader: u16, zxid: Zxid, op: Op<'_>) {
         let server = self.servers.get_mut(&leader).unwrap();
         let batch = Arc::new(batch_of(zxid, server.zab.appended().chain, server.zab.committed(), op));
-        server.zab.log_took(batch.clone());
+        server.zab.on_appended(batch.clone());
         server.log.push(batch.clone());
         server.writing.push_back(batch);
     }

@@ -220,7 +220,7 @@ impl AdminHandler {
         let pipeline = reports.iter().find(|r| r.core == self.server.pipeline).or(reports.first()).cloned().unwrap_or_default();
         let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
         let mut latency = Latency::default();
-        reports.iter().for_each(|report| latency.merge(report.figures.answers.latency()));
+        reports.iter().for_each(|report| latency.merge(report.stats.answers.latency()));
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
         let reads_only = self.reads_without_leader && !self.server.is_serving() && self.progress.loading().is_none();
         let mode = match &pipeline.replication {
@@ -240,11 +240,11 @@ impl AdminHandler {
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
             latency,
-            packets_received: sum(|r| r.figures.received),
-            packets_sent: sum(|r| r.figures.sent()),
-            connection_count: sum(|r| r.figures.connections),
+            packets_received: sum(|r| r.stats.received),
+            packets_sent: sum(|r| r.stats.sent()),
+            connection_count: sum(|r| r.stats.connections),
             connections: reports.iter().flat_map(|r| r.connections.iter().cloned()).collect(),
-            outstanding: sum(|r| r.figures.outstanding),
+            outstanding: sum(|r| r.stats.outstanding),
             zxid: pipeline.zxid,
             node_count: pipeline.nodes,
             ephemeral_count: pipeline.ephemerals,
@@ -257,9 +257,9 @@ impl AdminHandler {
             data_watches: sum(|r| r.data_watches),
             traffic: traffic(reports),
             ensemble_auth: EnsembleAuthCounts {
-                success: sum(|r| r.figures.ensemble_auth.success),
-                fail: sum(|r| r.figures.ensemble_auth.fail),
-                skip: sum(|r| r.figures.ensemble_auth.skip),
+                success: sum(|r| r.stats.ensemble_auth.success),
+                fail: sum(|r| r.stats.ensemble_auth.fail),
+                skip: sum(|r| r.stats.ensemble_auth.skip),
             },
             limits: limits(reports),
             rate_waits: self.server.rates().waits().map(|(_, waits)| waits).collect(),
@@ -457,10 +457,10 @@ fn slow(request: &SlowRequest, to_wall: i64) -> Slow {
 }
 
 fn traffic(reports: &[CoreReport]) -> TrafficStats {
-    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
+    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.stats)).sum();
     let (mut events, mut response_sizes) = ([0; 4], SizeStats::default());
-    reports.iter().for_each(|report| response_sizes.merge(report.figures.response_sizes));
-    reports.iter().for_each(|report| events.iter_mut().zip(report.figures.events).for_each(|(all, own)| *all += own));
+    reports.iter().for_each(|report| response_sizes.merge(report.stats.response_sizes));
+    reports.iter().for_each(|report| events.iter_mut().zip(report.stats.events).for_each(|(all, own)| *all += own));
     TrafficStats {
         bytes_received: sum(|f| f.bytes_received),
         connection_requests: sum(|f| f.connection_requests),
@@ -482,15 +482,15 @@ fn memory_parts(reports: &[CoreReport], pipeline: &CoreReport) -> MemoryParts {
     MemoryParts {
         tree: pipeline.tree_bytes,
         watches: sum(|r| r.watch_bytes),
-        replies: sum(|r| r.figures.queued_bytes - r.figures.held_bytes),
-        requests: sum(|r| r.figures.held_bytes) + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
-        partial_requests: sum(|r| r.figures.unparsed_bytes),
+        replies: sum(|r| r.stats.queued_bytes - r.stats.held_bytes),
+        requests: sum(|r| r.stats.held_bytes) + of_pipeline(|waits| waits.forwarded_bytes + waits.parked_bytes),
+        partial_requests: sum(|r| r.stats.unparsed_bytes),
         log: of_pipeline(|waits| waits.proposed_bytes),
     }
 }
 
 fn limits(reports: &[CoreReport]) -> LimitCounters {
-    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.figures)).sum();
+    let sum = |of: fn(&ShardStats) -> u64| reports.iter().map(|report| of(&report.stats)).sum();
     LimitCounters {
         unparsed_bytes: sum(|f| f.unparsed_bytes),
         queued_bytes: sum(|f| f.queued_bytes),

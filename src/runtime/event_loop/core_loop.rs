@@ -91,7 +91,7 @@ impl CoreLoop {
             self.wake_window.record(sent, events.iter().filter(|event| matches!(event, IoEvent::Received { .. })).count());
         }
         let now = self.server.now();
-        self.server.cores[self.core].turned(now);
+        self.server.cores[self.core].on_iteration(now);
         if let Some(pipeline) = pipeline {
             pipeline.complete_writes(ring, now);
         }
@@ -102,17 +102,17 @@ impl CoreLoop {
         shard.tick(ring, now);
         shard.submit(ring);
         if let Some(pipeline) = pipeline {
-            if !self.poll_for.is_zero() && shard.replica().has_answered() {
+            if !self.poll_for.is_zero() && shard.has_responses() {
                 // A polling thread has time for an extra system call, so that responses do not wait for the pipeline.
-                shard.act(ring, now);
+                shard.perform_actions(ring, now);
                 ring.enter(None).expect("cannot submit to the I/O ring");
             }
             pipeline.order(ring, now);
             pipeline.settle();
         }
-        shard.act(ring, now);
-        if shard.replica().has_answered() {
-            shard.answers_leave(self.server.now());
+        shard.perform_actions(ring, now);
+        if shard.has_responses() {
+            shard.on_responses_sent(self.server.now());
         }
         if let Some(audit) = &self.server.audit {
             audit.write(shard.take_audit_lines(), now.wall_ms);

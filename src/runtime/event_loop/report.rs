@@ -20,7 +20,7 @@ pub fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now: ClockR
     }
     CoreReport {
         core,
-        figures: shard.stats(),
+        stats: shard.stats(),
         zxid: state.applied(),
         nodes: state.node_count() as u64,
         ephemerals: state.ephemeral_count() as u64,

@@ -38,8 +38,8 @@ pub struct ShardChannels {
     pub server: Arc<ServerShared>,
     pub core: usize,
     pub commits: CommitReader<CommittedBatch>,
-    pub downs: SlotConsumer<FromSequencer>,
-    pub up: ByteProducer,
+    pub responses: SlotConsumer<FromSequencer>,
+    pub submits: ByteProducer,
     pub queries: mpsc::Sender<FourLetterRequest>,
     pub long_reads: mpsc::Sender<LongRead>,
     pub(crate) archive: mpsc::Sender<(usize, ArchiveRead)>,
@@ -98,8 +98,8 @@ impl ShardDriver {
         self.machine.take_audit_lines()
     }
 
-    pub fn replica(&self) -> &Shard {
-        &self.machine
+    pub fn has_responses(&self) -> bool {
+        self.machine.has_responses()
     }
 
     fn own_core(&self) -> &CoreHandle {
@@ -111,20 +111,20 @@ impl ShardDriver {
     /// Applies all published batches. Runs before the requests of the same iteration, so that a read sees every write that this server has
     /// acknowledged.
     pub fn apply(&mut self, now: ClockReading) {
-        self.machine.begin_turn(now.us);
+        self.machine.begin_iteration(now.us);
         self.share_outstanding();
         let ShardDriver { channels, machine, .. } = self;
         // Responses sent before a batch was published belong before or between its transactions. So read the published index first, then
         // take the responses, then apply up to that index.
         let published = channels.commits.published();
-        channels.downs.drain(|message| machine.down(message));
+        channels.responses.drain(|message| machine.on_sequencer_message(message));
         let apply = if channels.core < channels.server.shards { Shard::apply } else { Shard::follow };
         channels.commits.drain(published, |committed| apply(machine, committed));
     }
 
     /// Records that this iteration's responses are being sent.
-    pub fn answers_leave(&mut self, now: ClockReading) {
-        self.machine.end_turn(now.us);
+    pub fn on_responses_sent(&mut self, now: ClockReading) {
+        self.machine.end_iteration(now.us);
     }
 
     /// Shares this shard's count of requests in flight and reads the others'. The result may be one iteration old.
@@ -142,7 +142,7 @@ impl ShardDriver {
 
     /// Returns true if batches or responses are waiting for the next iteration.
     pub fn has_pending(&self) -> bool {
-        self.channels.commits.has_pending() || self.channels.downs.has_pending()
+        self.channels.commits.has_pending() || self.channels.responses.has_pending()
     }
 
     // ---- events
@@ -352,7 +352,7 @@ impl ShardDriver {
 
     fn send_submits(&mut self, ring: &mut IoRing) {
         let mut has_sent = false;
-        while !self.machine.submits().is_empty() && self.channels.up.push_all(self.machine.submits()) > 0 {
+        while !self.machine.submits().is_empty() && self.channels.submits.push_all(self.machine.submits()) > 0 {
             has_sent = true;
         }
         if has_sent && self.channels.core != self.channels.server.pipeline {
@@ -361,7 +361,7 @@ impl ShardDriver {
     }
 
     /// Carries out the state machine's actions, arms receives, and cleans up closed sockets.
-    pub fn act(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub fn perform_actions(&mut self, ring: &mut IoRing, now: ClockReading) {
         loop {
             while let Some(action) = self.machine.next_action() {
                 self.perform(ring, action, now);

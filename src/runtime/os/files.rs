@@ -575,7 +575,7 @@ mod tests {
                 match effect {
                     JournalEffect::Write { op, slot, offset, frame } => {
                         disk.segment(slot).unwrap().write_all_at(frame.bytes(), offset).unwrap();
-                        journal.written(op, Ok(()), 0, &mut effects);
+                        journal.on_written(op, Ok(()), 0, &mut effects);
                     }
                     JournalEffect::Background(job) => journal.background_done(job.run(&disk), 0, &mut effects),
                     JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}

@@ -193,14 +193,14 @@ impl ZkLearnerDriver {
 
     fn run_iteration(&mut self) -> ClockReading {
         let now = self.ends.server.now();
-        self.ends.server.cores[self.ends.core].turned(now);
+        self.ends.server.cores[self.ends.core].on_iteration(now);
         self.machine.begin_turn(now.ms);
         self.drain_mailbox();
         // Read the leader before the ring: everything committed before a leader change is published before the change is visible.
         let leader = self.ends.server.leader();
         let ZkLearnerDriver { ends, machine, .. } = self;
         let published = ends.commits.published();
-        ends.downs.drain(|message| machine.down(message));
+        ends.responses.drain(|message| machine.down(message));
         ends.commits.drain(published, |committed| machine.apply(committed));
         machine.lead(leader.filter(|leader| leader.server == self.server_id).map(|leader| leader.epoch));
         self.drain_events();
@@ -242,7 +242,7 @@ impl ZkLearnerDriver {
     fn send_submits(&mut self) {
         let records = self.machine.submits();
         let pipeline = self.ends.server.pipeline_core();
-        if !records.is_empty() && self.ends.up.push_all(records) > 0 && pipeline.sleep.claim() {
+        if !records.is_empty() && self.ends.submits.push_all(records) > 0 && pipeline.sleep.claim() {
             pipeline.waker.ring();
         }
     }
@@ -293,7 +293,7 @@ impl ZkLearnerDriver {
         let core = &self.ends.server.cores[self.ends.core];
         let idle_ms = if self.machine.submits().is_empty() { self.next_tick_ms.saturating_sub(now.ms) } else { RETRY_MS };
         core.sleep.announce();
-        if !self.ends.commits.has_pending() && !self.ends.downs.has_pending() && !self.exiting {
+        if !self.ends.commits.has_pending() && !self.ends.responses.has_pending() && !self.exiting {
             core.waker.wait(Duration::from_millis(idle_ms)).expect("cannot read the eventfd");
         }
         core.sleep.awake();

@@ -103,7 +103,7 @@ impl World {
         let (run, is_standalone) = (machine.run, machine.list.is_none());
         let Some(process) = &mut machine.process else { return };
         // A standalone server listens only once it serves.
-        if is_standalone && !process.pipeline.node().serves() {
+        if is_standalone && !process.pipeline.sequencer().serves() {
             return;
         }
         let peer = "127.0.0.1:1000".parse().expect("an address");

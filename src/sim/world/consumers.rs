@@ -66,7 +66,7 @@ impl World {
         let shard = if slot.consumer.is_watcher() { self.plan.shards } else { self.rng.below(self.plan.shards + 1) };
         let machine = self.machines.get_mut(&server).expect("a machine");
         // A standalone server listens only once it serves.
-        let listens = |process: &&mut SimProcess| machine.list.is_some() || process.pipeline.node().serves();
+        let listens = |process: &&mut SimProcess| machine.list.is_some() || process.pipeline.sequencer().serves();
         let Some(process) = machine.process.as_mut().filter(listens).filter(|_| machine.paused_until_us <= self.now_us) else { return };
         let (peer, entropy) = ("127.0.0.1:1000".parse().expect("an address"), u128::from(self.rng.roll()).to_be_bytes());
         let Some(conn) = process.shards[shard].replica.accept(peer, ConnectionCounts::default(), entropy) else { return };

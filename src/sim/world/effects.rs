@@ -17,7 +17,7 @@ const SNAPSHOT_CHUNKS: [usize; 2] = [700, SNAPSHOT_CHUNK_BYTES];
 impl World {
     pub(super) fn outs(&mut self, server: u16, incarnation: u64, outs: Vec<ProcessEffect>) {
         if let Some(process) = &self.machines[&server].process {
-            self.invariants.commits(server, process.pipeline.node().committed());
+            self.invariants.commits(server, process.pipeline.sequencer().committed());
         }
         for out in outs {
             match out {
@@ -148,7 +148,7 @@ impl World {
             }
             let write = |disk: &SimDisk| disk.write_at(&file, offset, frame.bytes()).and_then(|()| disk.sync(&file));
             let result = if fails { write(disk) } else { world.with_shortage(server, write) };
-            process.pipeline.written(op, result, now);
+            process.pipeline.on_log_written(op, result, now);
             if result.is_err() {
                 // After a failed write, ignore what the server considers durable.
                 process.medium.0 = process.pipeline.journal().durable();

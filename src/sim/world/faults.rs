@@ -31,7 +31,7 @@ impl World {
         if server > 0 {
             return Some(server);
         }
-        let epoch = |m: &SimMachine| match m.process.as_ref()?.pipeline.node().role_status() {
+        let epoch = |m: &SimMachine| match m.process.as_ref()?.pipeline.sequencer().role_status() {
             RoleStatus::Leading { epoch, .. } => Some(epoch),
             _ => None,
         };

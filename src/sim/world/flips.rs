@@ -20,7 +20,7 @@ impl World {
     fn flip_bit(&mut self, server: u16, site: FlipSite, pick: u32) -> Option<()> {
         let machine = self.machine(server);
         let pipeline = &mut machine.process.as_mut()?.pipeline;
-        let path = large_tree::leaf(pipeline.tree().view(), pick).filter(|_| pipeline.node().serves())?;
+        let path = large_tree::leaf(pipeline.tree().view(), pick).filter(|_| pipeline.sequencer().serves())?;
         let flip = match site {
             FlipSite::Data => BitFlip::Data,
             FlipSite::Stat => BitFlip::Stat,

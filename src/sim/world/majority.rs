@@ -22,7 +22,7 @@ impl World {
     /// Call after each step of a server.
     pub(super) fn check_majority_commits(&mut self, server: u16, pipeline: &Pipeline) {
         let Some(progress) = &mut self.majority_progress else { return };
-        let (sequencer, tree) = (pipeline.node(), pipeline.tree());
+        let (sequencer, tree) = (pipeline.sequencer(), pipeline.tree());
         // A member's limit applies to the current version of the tree, until that member is removed.
         let is_member = |limited| limited == server || self.invariants.ensemble().servers().any(|member| member == limited);
         let may_reject =

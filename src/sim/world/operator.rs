@@ -75,7 +75,7 @@ impl World {
     pub(super) fn complete_edit(&mut self) -> bool {
         let Some(list) = self.plan.edited_list() else { return true };
         let has_list = |machine: &SimMachine| {
-            let membership = machine.process.as_ref().and_then(|process| process.pipeline.node().replication_view(true).membership);
+            let membership = machine.process.as_ref().and_then(|process| process.pipeline.sequencer().replication_view(true).membership);
             membership.is_some_and(|members| members.servers() == list.members(None).servers())
         };
         if !has_list(&self.machines[&1]) || !self.invariants.is_quorum(|server| list.has(server)) {

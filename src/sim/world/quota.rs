@@ -7,7 +7,7 @@ impl World {
     pub(super) fn awaits_quota(&mut self) -> bool {
         let pipelines = || self.machines.values().filter_map(|machine| Some(&machine.process.as_ref()?.pipeline));
         self.lacks_quota = self.lacks_quota
-            && !pipelines().any(|at| matches!(at.node().role_status(), RoleStatus::Leading { .. }) && at.tree().view().has_quotas());
+            && !pipelines().any(|at| matches!(at.sequencer().role_status(), RoleStatus::Leading { .. }) && at.tree().view().has_quotas());
         self.lacks_quota
     }
 }

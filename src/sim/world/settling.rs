@@ -40,7 +40,7 @@ impl World {
     }
 
     pub(super) fn is_repairing(&self, server: u16) -> bool {
-        self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.node().is_repairing())
+        self.machines[&server].process.as_ref().is_some_and(|process| process.pipeline.sequencer().is_repairing())
     }
 
     /// Whether no running server has the batch that any server under repair needs next. True if no repair is in progress.
@@ -49,7 +49,7 @@ impl World {
             let mut processes = self.machines.values().filter_map(|machine| Some((&machine.disk, machine.process.as_ref()?)));
             processes.any(|(disk, process)| matches!(repair::find(disk, &process.pipeline.journal().reader_map(), missing), Ok(Some(_))))
         };
-        let nodes = self.machines.values().filter_map(|machine| Some(machine.process.as_ref()?.pipeline.node()));
+        let nodes = self.machines.values().filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
         nodes.filter(|node| node.is_repairing()).all(|node| node.missing().is_some_and(|missing| !has(missing)))
     }
 
@@ -119,7 +119,7 @@ impl World {
             }
         }
         self.checker.none_overdue(self.now_ms(), ENDING_MS);
-        let local = self.machines.values().filter_map(|m| m.process.as_ref()).map(|p| p.pipeline.node().local_sessions());
+        let local = self.machines.values().filter_map(|m| m.process.as_ref()).map(|p| p.pipeline.sequencer().local_sessions());
         assert_eq!(self.checker.open_sessions() + local.sum::<usize>(), 0, "G4: every session ends");
     }
 
@@ -127,13 +127,13 @@ impl World {
         let last = self.invariants.last_committed();
         // Skip a leader that is transferring leadership.
         let leads = |m: &&SimMachine| {
-            let node = m.process.as_ref().map(|process| process.pipeline.node());
+            let node = m.process.as_ref().map(|process| process.pipeline.sequencer());
             node.is_some_and(|node| matches!(node.role_status(), RoleStatus::Leading { established: true, .. }) && node.proposes())
         };
         let caught_up = |m: &SimMachine| {
             m.process
                 .as_ref()
-                .is_some_and(|p| p.pipeline.node().serves() && !p.stops && p.shards.iter().all(|s| s.replica.applied() == last))
+                .is_some_and(|p| p.pipeline.sequencer().serves() && !p.stops && p.shards.iter().all(|s| s.replica.applied() == last))
         };
         let mut in_use = self.machines.iter().filter(|(_, machine)| !machine.is_off);
         self.machines.values().filter(leads).count() == 1
@@ -146,12 +146,12 @@ impl World {
             None => format!("server {server} is down"),
             Some(p) => {
                 let applied: Vec<String> = p.shards.iter().map(|s| s.replica.applied().to_string()).collect();
-                let (standing, serves) = (p.pipeline.node().role_status(), p.pipeline.node().serves());
+                let (standing, serves) = (p.pipeline.sequencer().role_status(), p.pipeline.sequencer().serves());
                 let (promise, tail) = (p.pipeline.journal().superblock().promise(), p.pipeline.journal().durable().zxid);
                 let (ready, low, writing) = (p.pipeline.journal().ready(), p.pipeline.journal().space_low(), p.writing);
                 let tasks: Vec<usize> = p.threads.values().map(|thread| thread.tasks.len()).collect();
                 let log = format!("log ready {ready} low {low} writing {writing} tasks {tasks:?}");
-                let obstacle = p.pipeline.node().no_leader_reason().unwrap_or_default();
+                let obstacle = p.pipeline.sequencer().no_leader_reason().unwrap_or_default();
                 format!("server {server} {standing:?} serves {serves} {promise:x?} durable {tail} applied {applied:?} {log} {obstacle}")
             }
         };

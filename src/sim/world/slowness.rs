@@ -118,7 +118,7 @@ impl World {
 
     /// Asserts, before lasting slowness ends, that every server has caught up (L7).
     pub(super) fn check_slow_catch_up(&self) {
-        let serves = |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.node().serves());
+        let serves = |machine: &SimMachine| machine.process.as_ref().is_some_and(|process| process.pipeline.sequencer().serves());
         let had_time = self.plan.faults.last().is_some_and(|(at_ms, _)| self.now_ms() >= at_ms + ELECTION_MS);
         if self.plan.has_sustained_slowness() && had_time {
             assert!(self.machines.values().all(serves), "L7: a server of a slow ensemble has not caught up: {}", self.describe());

@@ -57,7 +57,7 @@ fn only_durable_batches_are_read() {
     let Some(JournalEffect::Write { op, slot, offset, frame }) = write else { panic!("a batch is written") };
     log_model::write(&disk, slot, offset, frame.bytes()).unwrap();
     assert_eq!(feed::read(&disk, &journal.reader_map(), ends[3], 1 << 20).unwrap().len(), 1);
-    journal.written(op, Ok(()), 0, &mut effects);
+    journal.on_written(op, Ok(()), 0, &mut effects);
     assert_eq!(feed::read(&disk, &journal.reader_map(), ends[3], 1 << 20).unwrap().len(), 2);
 }
 

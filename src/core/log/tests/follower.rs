@@ -295,7 +295,7 @@ impl<'d> TestFollower<'d> {
         let Some((op, slot, offset, frame)) = self.write.take() else { return Ok(()) };
         let result = write(self.disk, slot, offset, frame.bytes());
         let now_ms = self.now_ms;
-        self.call(model, |journal, out| journal.written(op, result, now_ms, out))
+        self.call(model, |journal, out| journal.on_written(op, result, now_ms, out))
     }
 
     pub fn background(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {

@@ -26,7 +26,7 @@ fn append(disk: &SimDisk, sizes: &[usize], durable: &mut Vec<LogPosition>) -> Re
                     let file = disk.open(&file_name(slot))?.expect("the slot exists");
                     disk.write_at(&file, offset, frame.bytes())?;
                     disk.sync(&file)?;
-                    journal.written(op, Ok(()), now_ms, &mut effects);
+                    journal.on_written(op, Ok(()), now_ms, &mut effects);
                 }
                 JournalEffect::Background(job) => journal.background_done(Ok(job.run(disk)?), now_ms, &mut effects),
                 JournalEffect::Durable(position) => durable.push(position),

@@ -14,7 +14,7 @@ pub fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal,
         match effect {
             JournalEffect::Write { op, slot, offset, frame } => {
                 write(disk, slot, offset, frame.bytes()).unwrap();
-                journal.written(op, Ok(()), 0, &mut effects);
+                journal.on_written(op, Ok(()), 0, &mut effects);
             }
             JournalEffect::Background(job) => journal.background_done(job.run(disk), 0, &mut effects),
             JournalEffect::Durable(_) | JournalEffect::Promised(_) | JournalEffect::Installed(_) => {}

@@ -105,8 +105,8 @@ impl TestEnsemble {
         }
         while let Some(batch) = node.next_batch() {
             let batch = Arc::new(batch);
-            node.log_took(batch.clone(), now_ms);
-            node.durable(batch.position(), now_ms);
+            node.on_appended(batch.clone(), now_ms);
+            node.on_durable(batch.position(), now_ms);
         }
         node.flush(now_ms);
         while let Some(effect) = self.members.get_mut(&id).unwrap().node.next_effect() {

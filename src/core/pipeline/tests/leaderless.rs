@@ -10,7 +10,7 @@ fn strict() -> SoloServer {
 
 fn turn(server: &mut SoloServer) {
     let now_us = server.now.us;
-    server.shards.iter_mut().for_each(|shard| shard.begin_turn(now_us));
+    server.shards.iter_mut().for_each(|shard| shard.begin_iteration(now_us));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn without_a_leader_handshakes_fail_and_commands_are_answered() {
     server.shards[0].receive(operator.conn, b"ruok");
     server.act();
     assert_eq!(server.take_received(operator), b"imok");
-    server.shards[0].down(FromSequencer::Route { number: 0, open: true });
+    server.shards[0].on_sequencer_message(FromSequencer::Route { number: 0, open: true });
     let served = server.session(0);
     assert_eq!(server.err(served, &create("/a")), Code::OK);
 }
@@ -120,14 +120,14 @@ fn without_a_leader_read_only_clients_are_served() {
     // An idle client is closed.
     let (silent, _) = start_handshake(&mut server, 0, &[0; 16], Some(true));
     for now_ms in [4000, 8000] {
-        server.shards[0].begin_turn(now_ms * 1000);
+        server.shards[0].begin_iteration(now_ms * 1000);
         server.send(reader, -2, &Request::Ping);
         server.shards[0].tick();
         server.act();
     }
     assert!(server.is_closed(silent) && !server.is_closed(reader));
     // Once there is a leader, read-only clients are disconnected so that they get global sessions.
-    server.shards[0].down(FromSequencer::Route { number: 0, open: true });
+    server.shards[0].on_sequencer_message(FromSequencer::Route { number: 0, open: true });
     server.act();
     assert!(server.is_closed(reader));
     let served = server.session(0);
@@ -146,7 +146,7 @@ fn a_lost_quorum_gives_new_and_waiting_clients_a_read_only_session() {
         client
     };
     let (established, waiting, writer) = (server.session(0), connect(&mut server, Some(true)), connect(&mut server, Some(false)));
-    server.shards[0].down(FromSequencer::Quorum { is_lost: true });
+    server.shards[0].on_sequencer_message(FromSequencer::Quorum { is_lost: true });
     let new = connect(&mut server, Some(true));
     server.act();
     for reader in [waiting, new] {
@@ -156,7 +156,7 @@ fn a_lost_quorum_gives_new_and_waiting_clients_a_read_only_session() {
     // The abandoned request for a session commits after all.
     server.settle();
     assert_eq!((server.err(waiting, &get("/", false)), server.err(waiting, &create("/a"))), (Code::OK, Code::NOT_READ_ONLY));
-    server.shards[0].down(FromSequencer::Quorum { is_lost: false });
+    server.shards[0].on_sequencer_message(FromSequencer::Quorum { is_lost: false });
     server.act();
     assert_eq!([established, writer, waiting, new].map(|client| server.is_closed(client)), [false, false, true, true]);
 }

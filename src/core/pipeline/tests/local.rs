@@ -8,12 +8,12 @@ fn server(upgrading: bool) -> SoloServer {
     let local = LocalSessionConfig { enabled: true, upgrading, sessions_max: 3 };
     let mut server = SoloServer::with(ScenarioSetup { shard_config, local, ..ScenarioSetup::default() });
     // The sequencer is the leader but has not notified the shards.
-    server.shards.iter_mut().for_each(|shard| shard.down(FromSequencer::Route { number: 0, open: true }));
+    server.shards.iter_mut().for_each(|shard| shard.on_sequencer_message(FromSequencer::Route { number: 0, open: true }));
     server
 }
 
 fn local_sessions(server: &SoloServer) -> usize {
-    server.pipeline.node().local_sessions()
+    server.pipeline.sequencer().local_sessions()
 }
 
 #[test]

@@ -123,9 +123,9 @@ fn the_estimate_covers_the_new_tree_and_an_unaffordable_one_is_rejected() {
         assert!(built <= estimate && estimate <= 5 * built, "{}: estimated {estimate}, built {built}", path(3));
 
         let current = server.pipeline.tree().memory_bytes();
-        server.pipeline.node.set_peak_bytes_max(current + built / 2);
+        server.pipeline.sequencer.set_peak_bytes_max(current + built / 2);
         assert_eq!(server.err(operator, &REPLACE), Code::SYSTEM_ERROR);
-        server.pipeline.node.set_peak_bytes_max(2 * (current + estimate));
+        server.pipeline.sequencer.set_peak_bytes_max(2 * (current + estimate));
         assert_eq!(server.err(operator, &REPLACE), Code::OK);
     }
 }

@@ -12,14 +12,14 @@ fn an_expensive_read_is_sampled_with_its_cost_and_time() {
     let names: Vec<String> = (0..3000).map(|n| format!("/big/{n}")).collect();
     let raw = MultiOps::encode_ops(&names.iter().map(|path| create(path)).collect::<Vec<_>>());
     server.call(one, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
-    server.shards[0].end_turn(1);
+    server.shards[0].end_iteration(1);
     let (samples, _) = server.shards[0].take_samples();
     assert!(samples.iter().any(|sample| sample.operation == Operation::Multi && sample.work > 6_000_000), "{samples:?}");
 
     server.call(one, &Request::GetChildren { path: "/big".into(), watch: false });
     server.call(one, &get("/big", false));
-    assert!(server.shards[0].has_answered());
-    server.shards[0].end_turn(700);
+    assert!(server.shards[0].has_responses());
+    server.shards[0].end_iteration(700);
     let (samples, slowest) = server.shards[0].take_samples();
     let asked: Vec<_> = samples.iter().map(|sample| (sample.operation, sample.path.as_str(), sample.work > 300_000)).collect();
     assert_eq!(asked, [(Operation::GetChildren, "/big", true), (Operation::GetData, "/big", false)]);
@@ -31,14 +31,14 @@ fn an_expensive_read_is_sampled_with_its_cost_and_time() {
 fn every_write_goes_through_every_stage() {
     let mut server = SoloServer::new();
     let one = server.session(0);
-    server.shards[0].end_turn(1);
+    server.shards[0].end_iteration(1);
     let counts = |server: &SoloServer| WriteStage::ALL.map(|stage| server.shards[0].meter().stages()[stage as usize].count());
     let before = counts(&server);
     for path in ["/a", "/b", "/c"] {
         server.send(one, 1, &create(path));
     }
     server.settle();
-    server.shards[0].end_turn(9);
+    server.shards[0].end_iteration(9);
     assert_eq!(counts(&server), before.map(|count| count + 3));
 }
 

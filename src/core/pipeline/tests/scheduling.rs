@@ -82,7 +82,7 @@ fn a_client_over_its_budget_waits_for_the_next_iteration() {
     let one = server.session(0);
     create_large(&mut server, one, "/large", 1_000_000);
     let greedy: Vec<SoloClient> = (0..10).map(|_| server.session(0)).collect();
-    server.shards[0].begin_turn(1000);
+    server.shards[0].begin_iteration(1000);
     greedy.iter().for_each(|client| send_all(&mut server, *client, &[get("/large", false)]));
     let served = TURN_WORK_MAX as usize / 1_000_000;
     assert_eq!(server.shards[0].stats().queued_bytes as usize / 1_000_000, served);
@@ -168,7 +168,7 @@ fn many_auth_packets_take_several_iterations() {
     let credentials: Vec<String> = (0..1200).map(|n| format!("{n}:p")).collect();
     let requests: Vec<Request<'_>> =
         credentials.iter().map(|text| Request::Auth { scheme: "digest".into(), credentials: Some(text.as_bytes()) }).collect();
-    server.shards[0].begin_turn(1000);
+    server.shards[0].begin_iteration(1000);
     send_all(&mut server, one, &requests);
     assert!(server.shards[0].is_stalled());
     (0..200).for_each(|_| server.settle());
@@ -256,7 +256,7 @@ fn watches_of_a_closed_connection_are_dropped_in_chunks() {
     server.call(one, &Request::CloseSession);
     let mut left = vec![server.shards[0].watches().watch_count()];
     while server.shards[0].has_more() {
-        server.shards[0].begin_turn(0);
+        server.shards[0].begin_iteration(0);
         left.push(server.shards[0].watches().watch_count());
     }
     assert!(left[0] > 0 && left.len() > 1 && left.last() == Some(&0), "{left:?}");

@@ -90,7 +90,7 @@ mod tests {
         shard.receive(id, &bytes);
         assert!(shard.conns.get(id).unwrap().unparsed() < 2 << 20, "one loop iteration opens one large block");
         for now_us in 0..100 {
-            shard.begin_turn(now_us);
+            shard.begin_iteration(now_us);
             shard.resume();
         }
         shard.check_accounts();

@@ -181,7 +181,7 @@ mod tests {
     /// `tests/interop/test_guard_matrix.py` checks every entry of the documented table against a running server.
     #[test]
     fn the_documented_rights_are_those_of_the_code() {
-        let page = include_str!("../../../docs/security.md");
+        let page = include_str!("../../../../docs/security.md");
         let table = page.split("## Routes and commands").nth(1).unwrap().split("\n## ").next().unwrap();
         let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
         let documented: BTreeSet<(String, String)> =
@@ -201,7 +201,7 @@ mod tests {
     /// `tests/interop/test_http_api.py` checks that the responses match the description.
     #[test]
     fn openapi_describes_every_api_route() {
-        let description: serde_json::Value = serde_json::from_str(include_str!("../admin/openapi.json")).unwrap();
+        let description: serde_json::Value = serde_json::from_str(include_str!("../../admin/openapi.json")).unwrap();
         for route in routes().iter().filter(|route| route.path.starts_with("/api/")) {
             assert!(description["paths"][&route.path][method(route).to_lowercase()].is_object(), "{}", route.path);
         }

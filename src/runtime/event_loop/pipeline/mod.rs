@@ -43,8 +43,8 @@ const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
 pub struct PipelineChannels {
     pub server: Arc<ServerShared>,
     pub commits: CommitProducer<CommittedBatch>,
-    pub ups: Vec<ByteConsumer>,
-    pub downs: Vec<SlotProducer<FromSequencer>>,
+    pub submits: Vec<ByteConsumer>,
+    pub responses: Vec<SlotProducer<FromSequencer>>,
     pub disk: Arc<FileDisk>,
     pub background: BackgroundThreads,
     /// The state that peer handshakes advertise. The pipeline keeps it current.
@@ -60,7 +60,7 @@ pub struct PipelineDriver {
     server: Arc<ServerShared>,
     pipeline: pipeline::Pipeline,
     commits: CommitProducer<CommittedBatch>,
-    ups: Vec<ByteConsumer>,
+    submits: Vec<ByteConsumer>,
     lanes: Vec<ResponseLane>,
     disk: Arc<FileDisk>,
     background: BackgroundThreads,
@@ -93,7 +93,7 @@ pub struct PipelineDriver {
 /// The pipeline's pending inputs.
 struct PendingInputs<'a> {
     peers: Option<&'a mut PeerLinkDriver>,
-    ups: &'a mut [ByteConsumer],
+    submits: &'a mut [ByteConsumer],
 }
 
 impl PipelineInputs for PendingInputs<'_> {
@@ -114,25 +114,34 @@ impl PipelineInputs for PendingInputs<'_> {
     }
 
     fn peek(&self, shard: usize, max: usize, see: impl FnMut(&[u8])) {
-        self.ups[shard].peek(max, see);
+        self.submits[shard].peek(max, see);
     }
 
     fn requests(&mut self, shard: usize, max: usize, take: impl FnMut(&[u8]) -> bool) {
-        self.ups[shard].drain(max, take);
+        self.submits[shard].drain(max, take);
     }
 }
 
 impl PipelineDriver {
     /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a standalone server.
     pub fn new(ends: PipelineChannels, pipeline: pipeline::Pipeline, identity: (u32, u16), alone: bool) -> PipelineDriver {
-        let PipelineChannels { server, commits, ups, downs, disk, background, advertised: introduction, milestones, membership_file } =
-            ends;
+        let PipelineChannels {
+            server,
+            commits,
+            submits,
+            responses,
+            disk,
+            background,
+            advertised: introduction,
+            milestones,
+            membership_file,
+        } = ends;
         PipelineDriver {
             server,
             pipeline,
             commits,
-            ups,
-            lanes: downs.into_iter().map(ResponseLane::new).collect(),
+            submits,
+            lanes: responses.into_iter().map(ResponseLane::new).collect(),
             disk,
             background,
             milestones,
@@ -169,7 +178,7 @@ impl PipelineDriver {
     pub fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
         self.reclaim();
         self.pipeline.set_reserve_in_use(self.disk.is_reserve_in_use());
-        self.pipeline.turn(&mut PendingInputs { peers: self.peers.as_mut(), ups: &mut self.ups }, now);
+        self.pipeline.run_iteration(&mut PendingInputs { peers: self.peers.as_mut(), submits: &mut self.submits }, now);
         self.apply_effects(ring);
         self.publish_to_cores(ring);
         if !self.pipeline.is_busy() {
@@ -230,7 +239,7 @@ impl PipelineDriver {
         if let Err(errno) = result {
             self.disk.on_log_write_error(errno);
         }
-        self.pipeline.written(op, result, now);
+        self.pipeline.on_log_written(op, result, now);
     }
 
     // ---- links
@@ -259,7 +268,7 @@ impl PipelineDriver {
 
     fn save_members(&mut self) {
         if let Some(file) = &self.membership_file
-            && let Some(members) = self.unsaved_members.take_if(|_| self.pipeline.node().has_caught_up())
+            && let Some(members) = self.unsaved_members.take_if(|_| self.pipeline.sequencer().has_caught_up())
         {
             file.send(members).expect("the thread runs until its sender is dropped");
         }
@@ -271,8 +280,8 @@ impl PipelineDriver {
         let journal = self.pipeline.journal();
         let (promise, has_history) = (journal.superblock().promise(), journal.durable().zxid > Zxid::ZERO);
         self.introduction.set(DurableClusterState { cluster: promise.cluster, has_history, version: promise.version });
-        peers.enforce_admission(&self.pipeline.node().replication_view(has_history));
-        peers.set_link_timeout(self.pipeline.node().link_timeout_ms());
+        peers.enforce_admission(&self.pipeline.sequencer().replication_view(has_history));
+        peers.set_link_timeout(self.pipeline.sequencer().link_timeout_ms());
         peers.tick(ring, now.ms);
         peers.take_queries().into_iter().for_each(|query| self.serve_query(query));
     }
@@ -291,18 +300,18 @@ impl PipelineDriver {
     /// Returns each session's id and expiry time in wall-clock ms.
     pub fn session_expiries(&self, now: ClockReading) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
-        self.pipeline.node().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
+        self.pipeline.sequencer().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
     }
 
     /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use, queue sizes and peers.
     pub fn report_times(&self, report: &mut CoreReport) {
-        report.log = Log { sessions_expired: self.pipeline.node().sessions_expired(), ..self.pipeline.timeline().log().clone() };
+        report.log = Log { sessions_expired: self.pipeline.sequencer().sessions_expired(), ..self.pipeline.timeline().log().clone() };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
-        report.is_tree_full = self.pipeline.node().is_tree_full();
-        report.local_sessions = self.pipeline.node().local_sessions() as u64;
+        report.is_tree_full = self.pipeline.sequencer().is_tree_full();
+        report.local_sessions = self.pipeline.sequencer().local_sessions() as u64;
         report.integrity = self.pipeline.integrity_stats();
-        report.waits = Some(self.pipeline.node().waits());
-        report.quota_refusals = self.pipeline.node().quota_refusals().clone();
+        report.waits = Some(self.pipeline.sequencer().waits());
+        report.quota_refusals = self.pipeline.sequencer().quota_refusals().clone();
         report.linked = self.peers.as_ref().map(PeerLinkDriver::addresses).unwrap_or_default();
     }
 
@@ -310,7 +319,7 @@ impl PipelineDriver {
     pub fn on_message(&mut self, ring: &mut IoRing, message: PipelineMessage, now: ClockReading) {
         match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
-            PipelineMessage::Done(done) => self.pipeline.done(done, now),
+            PipelineMessage::Done(done) => self.pipeline.on_task_done(done, now),
             PipelineMessage::TreeBudget(bytes) => self.pipeline.cap_tree_bytes(bytes as usize, now),
             PipelineMessage::Evicted => self.pipeline.evicted(),
             PipelineMessage::Scrubbed { zxid, result, took_ms } => self.pipeline.scrubbed(zxid, result, took_ms, now),
@@ -346,13 +355,13 @@ impl PipelineDriver {
 
     /// Returns true if there are requests or peer events that the pipeline can process now.
     pub fn has_pending(&self) -> bool {
-        let has_requests = || self.pipeline.admits() && self.ups.iter().any(ByteConsumer::has_pending);
+        let has_requests = || self.pipeline.admits() && self.submits.iter().any(ByteConsumer::has_pending);
         !self.pipeline.is_busy() && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_pending) || has_requests())
     }
 
     /// Returns how long this core may sleep, in ms.
     pub fn idle_ms(&self, now: ClockReading) -> u64 {
-        if self.pipeline.next_shard_message().is_some() || self.pipeline.node().has_more() {
+        if self.pipeline.next_shard_message().is_some() || self.pipeline.sequencer().has_more() {
             return RETRY_MS;
         }
         let links_ms = self.peers.as_ref().map(|peers| peers.deadline_ms().max(now.ms + 1));

@@ -61,11 +61,11 @@ impl RoleTracker {
 impl PipelineDriver {
     /// Updates whether clients are served and logs role changes. Runs at the end of an iteration.
     pub(super) fn update_role(&mut self, now: ClockReading) {
-        let serves = self.pipeline.node().takes_clients();
+        let serves = self.pipeline.sequencer().takes_clients();
         if serves != self.server.is_serving() {
             self.server.serving.store(serves, Ordering::Release);
         }
-        let is_ready = self.pipeline.node().has_started();
+        let is_ready = self.pipeline.sequencer().has_started();
         if is_ready != self.server.is_ready() {
             self.server.ready.store(is_ready, Ordering::Release);
         }
@@ -74,14 +74,14 @@ impl PipelineDriver {
             // The main thread receives this unless startup has failed.
             let _ = self.milestones.send(LifecycleEvent::Serving);
         }
-        let standing = self.pipeline.node().role_status();
+        let standing = self.pipeline.sequencer().role_status();
         if self.server.expects_learners {
             self.publish_leader(standing);
         }
         if self.standalone {
             return;
         }
-        self.role_tracker.changes_logged = self.pipeline.node().log_role_changes(self.role_tracker.changes_logged);
+        self.role_tracker.changes_logged = self.pipeline.sequencer().log_role_changes(self.role_tracker.changes_logged);
         self.log_list_change(now);
         if standing == RoleStatus::Looking && now.ms >= self.role_tracker.explain_ms && self.role_tracker.last_logged == Some(standing) {
             self.role_tracker.explain_ms = now.ms + EXPLAIN_EVERY_MS;
@@ -107,7 +107,7 @@ impl PipelineDriver {
     fn obstacle(&self) -> Option<String> {
         let links = self.peers.as_ref().map(PeerLinkDriver::connector);
         links.and_then(PeerConnector::id_conflict).or_else(|| {
-            let node = self.pipeline.node();
+            let node = self.pipeline.sequencer();
             if node.takes_clients() && !node.has_started() {
                 return Some("this server has a new disk, which the quorum has not admitted yet".into());
             }
@@ -124,7 +124,7 @@ impl PipelineDriver {
             return;
         }
         tracker.list_check_ms = now.ms + LIST_CHECK_EVERY_MS;
-        let change = self.pipeline.node().pending_list_change();
+        let change = self.pipeline.sequencer().pending_list_change();
         if change != tracker.list_change.as_ref() {
             change.iter().for_each(|change| tracing::warn!(list = %change.members.in_one_line(), "{change}"));
             tracker.list_change = change.cloned();
@@ -136,7 +136,7 @@ impl PipelineDriver {
         let leader = match standing {
             RoleStatus::Leading { epoch, established: true } => Some(ReportedLeader { server: self.identity.1, epoch }),
             RoleStatus::Following { leader, serving: true } => {
-                Some(ReportedLeader { server: leader, epoch: self.pipeline.node().committed().epoch() })
+                Some(ReportedLeader { server: leader, epoch: self.pipeline.sequencer().committed().epoch() })
             }
             _ => None,
         };
@@ -152,15 +152,15 @@ impl PipelineDriver {
         if self.standalone {
             return None;
         }
-        let SequencerStats { epoch, barriers_waiting, learners } = self.pipeline.node().stats();
-        let leader = match self.pipeline.node().role_status() {
+        let SequencerStats { epoch, barriers_waiting, learners } = self.pipeline.sequencer().stats();
+        let leader = match self.pipeline.sequencer().role_status() {
             RoleStatus::Looking => None,
             RoleStatus::Following { leader, .. } => Some(leader),
             RoleStatus::Leading { .. } => Some(self.identity.1),
         };
-        let observes = !self.pipeline.node().votes();
+        let observes = !self.pipeline.sequencer().votes();
         let learner = if observes { ServerMode::Observer } else { ServerMode::Follower };
-        let (mode, state) = match self.pipeline.node().role_status() {
+        let (mode, state) = match self.pipeline.sequencer().role_status() {
             RoleStatus::Looking => (learner, "looking - election"),
             RoleStatus::Following { serving: false, .. } if observes => (learner, "observing - synchronization"),
             RoleStatus::Following { serving: true, .. } if observes => (learner, "observing - broadcast"),
@@ -173,8 +173,8 @@ impl PipelineDriver {
             mode,
             state,
             obstacle: self.obstacle().unwrap_or_default(),
-            data_loss: self.pipeline.node().conflict().map(|conflict| conflict.to_string()),
-            list_change: self.pipeline.node().pending_list_change().map(ListChangeStatus::from),
+            data_loss: self.pipeline.sequencer().conflict().map(|conflict| conflict.to_string()),
+            list_change: self.pipeline.sequencer().pending_list_change().map(ListChangeStatus::from),
             leader,
             epoch,
             leads_for_ms: if mode == ServerMode::Leader { now.ms - self.role_tracker.since_ms } else { 0 },
@@ -187,7 +187,7 @@ impl PipelineDriver {
     }
 }
 
-fn learner_status(figures: &LearnerStats) -> Learner {
-    let LearnerStats { server, is_voter, counts, synced, behind_txns, in_flight_bytes, fed_by } = *figures;
+fn learner_status(stats: &LearnerStats) -> Learner {
+    let LearnerStats { server, is_voter, counts, synced, behind_txns, in_flight_bytes, fed_by } = *stats;
     Learner { server, is_voter, counts, synced, behind_txns, in_flight_bytes, fed_by }
 }

@@ -49,7 +49,7 @@ impl IterationBench {
 
     fn begin(&mut self) {
         self.server.now.us += TURN_US;
-        self.server.shards[0].begin_turn(self.server.now.us);
+        self.server.shards[0].begin_iteration(self.server.now.us);
     }
 
     /// Runs one iteration in the order of `runtime`'s event loop. Returns the size of the responses in bytes.
@@ -63,8 +63,8 @@ impl IterationBench {
             self.server.apply(0);
         }
         self.server.act();
-        if self.server.shards[0].has_answered() {
-            self.server.shards[0].end_turn(self.server.now.us + TURN_US / 2);
+        if self.server.shards[0].has_responses() {
+            self.server.shards[0].end_iteration(self.server.now.us + TURN_US / 2);
         }
         self.server.take_received(self.client).len()
     }

@@ -1,9 +1,10 @@
-//! Microbenchmarks ("pieces") of the server's components, each a small fixed amount of work: codec, tree, write validation, commit
+//! Microbenchmarks of the server's components, each a small fixed amount of work: codec, tree, write validation, commit
 //! ring, log batch, watch fan-out, snapshot chunk and whole loop iterations.
 //!
-//! `cargo bench --bench pieces` times them with criterion, and `cargo test` runs each once. `pieces --run NAME COUNT` runs only one,
+//! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once. `components --run NAME COUNT` runs only one,
 //! COUNT times, for benches/instructions.
 
+mod peer_frames;
 mod trees;
 mod turns;
 mod wires;
@@ -17,7 +18,7 @@ type Work = Box<dyn FnMut() -> usize>;
 /// Prepares a benchmark. This is not measured.
 type SetUp = fn() -> Work;
 
-const PIECES: [(&str, SetUp); 18] = [
+const COMPONENTS: [(&str, SetUp); 18] = [
     ("codec/decode-100-requests", wires::decode_requests),
     ("codec/encode-100-replies", wires::encode_replies),
     ("tree/read-100", trees::read),
@@ -40,8 +41,8 @@ const PIECES: [(&str, SetUp); 18] = [
 
 /// Runs one benchmark `count` times and prints its last result.
 fn run(name: &str, count: u32) -> ExitCode {
-    let Some((_, set_up)) = PIECES.iter().find(|(known, _)| *known == name) else {
-        eprintln!("pieces: unknown benchmark {name:?}; use --list to see the names");
+    let Some((_, set_up)) = COMPONENTS.iter().find(|(known, _)| *known == name) else {
+        eprintln!("components: unknown benchmark {name:?}; use --list to see the names");
         return ExitCode::from(2);
     };
     let mut work = set_up();
@@ -54,22 +55,23 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--list"] => {
-            PIECES.iter().for_each(|(name, _)| println!("{name}"));
+            COMPONENTS.iter().for_each(|(name, _)| println!("{name}"));
             ExitCode::SUCCESS
         }
         ["--run", name, count] => match count.parse() {
             Ok(count) => run(name, count),
             Err(error) => {
-                eprintln!("pieces: invalid count {count:?}: {error}");
+                eprintln!("components: invalid count {count:?}: {error}");
                 ExitCode::from(2)
             }
         },
         _ => {
             let mut criterion = Criterion::default().configure_from_args();
-            for (name, set_up) in PIECES {
+            for (name, set_up) in COMPONENTS {
                 let mut work = set_up();
                 criterion.bench_function(name, |bencher| bencher.iter(&mut work));
             }
+            peer_frames::measure(&mut criterion);
             criterion.final_summary();
             ExitCode::SUCCESS
         }

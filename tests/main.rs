@@ -1,0 +1,18 @@
+//! The integration tests. They form one binary, because each further one would link the whole server again.
+
+mod cli;
+mod compatibility;
+mod config;
+mod config_ensemble;
+mod config_zookeeper;
+mod crash;
+mod golden;
+mod hostile_peers;
+mod links;
+mod process;
+mod public_paths;
+mod recipes;
+mod replication;
+mod secured;
+mod standalone;
+mod supply;
