@@ -332,11 +332,7 @@ impl Heap {
         let handle = match recent.pop() {
             Some(handle) => {
                 let ahead = recent.get(recent.len().wrapping_sub(REUSED_AHEAD)).copied().unwrap_or(handle);
-                if stride > 2 * LINE_WORDS {
-                    self.mem().prefetch_for_write(ahead, 5)
-                } else {
-                    self.mem().prefetch_for_write(ahead, 3)
-                }
+                self.mem().prefetch_for_write(ahead, (stride / LINE_WORDS + 2).min(8));
                 (self.recent_words, self.used_words) = (self.recent_words - stride, self.used_words + stride);
                 handle
             }

@@ -17,6 +17,8 @@ mod acl;
 mod apply;
 mod block;
 mod compaction;
+#[cfg(test)]
+mod deep_tests;
 mod digest;
 mod flip;
 mod heap;

@@ -237,9 +237,17 @@ mod tests {
     fn a_multi_is_skipped_whole_exactly_if_one_of_its_changes_is_inconsistent() {
         let (mut rng, mut state, mut oracle) = (SimRng::new(1), TreeState::new(true), TreeState::new(true));
         assert!(!apply(&mut state, &OwnedOp::CreateSession(7)) && !apply(&mut oracle, &OwnedOp::CreateSession(7)));
-        for _ in 0..400 {
-            let mut changes = Vec::new();
-            while changes.len() < 6 {
+        for round in 0..400 {
+            // Other nodes come first, so that those of `PATHS` are on either side of the overlay's scanned part.
+            let (first, mut changes) = (oracle.find("/").unwrap().creates() + 1, Vec::new());
+            for parent_creates in first..first + [0, 0, 13, 20][round % 4] {
+                let path = format!("/{parent_creates}");
+                changes.push(OwnedChange::Create { path: path.clone(), data: None, acl: 0, owner: 0, parent_creates });
+                changes.push(OwnedChange::Delete { path });
+            }
+            assert!(!changes.iter().any(|change| apply(&mut oracle, &OwnedOp::One(change.clone()))));
+            let len = changes.len() + 6;
+            while changes.len() < len {
                 let change = random_change(&oracle, &mut rng);
                 let is_inconsistent = apply(&mut oracle, &OwnedOp::One(change.clone()));
                 changes.push(change);

@@ -385,7 +385,8 @@ impl HeapBTree<false> {
                 let block = BTreeBlock::read::<false>(mem, set.top);
                 if block.level > 0 {
                     let top = HeapHandle::of(block.entry(block.below(key)).value);
-                    mem.prefetch(top, BLOCK_LINES);
+                    // Leaves with long names exceed the usual size.
+                    mem.prefetch(top, if key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES { BLOCK_LINES + 3 } else { BLOCK_LINES });
                     searches[left] = (HeapBTree { top }, key);
                     left += usize::from(block.level > 1);
                 }

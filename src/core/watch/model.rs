@@ -175,7 +175,9 @@ fn events(path: &str, change: usize) -> impl Iterator<Item = (i32, &str)> {
 fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let watchers = |(kind, path)| {
         let (audience, mut fired) = (watches.audience(kind, path, WatchSearch::Complete), Vec::new());
+        let may_fire = watches.may_fire(kind, path);
         watches.fire(&audience, &mut fired);
+        assert_eq!(may_fire, !fired.is_empty(), "these few paths do not collide in the filter");
         fired.into_iter().map(move |conn| (conn, kind))
     };
     events(path, change).flat_map(watchers).collect()

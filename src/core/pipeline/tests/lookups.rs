@@ -4,6 +4,7 @@ use super::*;
 use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::limits::LARGE_STEP_NODES;
 use falconer_wire::marks;
+use falconer_wire::request::MultiOps;
 
 /// Returns the response to `request`, sent to a shard that has not yet applied `change`, and the digest of the resulting tree.
 fn after_unseen(change: &Request<'_>, request: &Request<'_>, shard: usize, ephemerals: u64) -> (Code, Vec<u8>, u128) {
@@ -37,8 +38,12 @@ fn a_stale_lookup_gives_the_same_result_as_none() {
     let next = || create_as("/a/n-", CreateMode::PersistentSequential);
     let writes =
         || [set("/a/b", 0), set_acl(), delete("/a/b"), create("/a/c"), next(), create("/empty/c"), delete("/empty"), create("/a/b")];
-    for change in writes().iter().chain([&remove_all, &Request::CloseSession]) {
-        for request in writes().iter().chain(&[set("/many/0", -1), create("/many/0"), delete("/many")]) {
+    let check = Request::Check { path: "/a/b".into(), version: 0 };
+    let multis =
+        [MultiOps::encode_ops(&[check, next(), next(), delete("/empty")]), MultiOps::encode_ops(&[delete("/a/b"), create("/a/b")])];
+    let multis = multis.each_ref().map(|ops| Request::Multi(MultiOps::from_encoded(ops).unwrap()));
+    for change in writes().iter().chain([&remove_all, &Request::CloseSession, &create("/a/n-0000000002")]) {
+        for request in writes().iter().chain(&multis).chain(&[set("/many/0", -1), create("/many/0"), delete("/many")]) {
             assert_eq!(after_unseen(change, request, 1, 1), after_unseen(change, request, 0, 1), "{request:?} after {change:?}");
         }
     }
@@ -55,7 +60,9 @@ fn a_lookup_is_used_if_only_other_nodes_have_changed() {
     let mut server = SoloServer::new();
     let (other, client) = (server.session(0), server.session(1));
     ["/a", "/b"].iter().for_each(|path| assert_eq!(server.err(client, &create(path)), Code::OK));
-    for (request, lookups) in [(set("/a", 0), 1), (create("/a/x"), 2), (set("/b", -1), 0), (set("/zookeeper", 0), 0)] {
+    let ops = MultiOps::encode_ops(&[create_as("/a/n-", CreateMode::PersistentSequential), set("/a/x", 0)]);
+    let multi = Request::Multi(MultiOps::from_encoded(&ops).unwrap());
+    for (request, lookups) in [(set("/a", 0), 1), (create("/a/x"), 2), (multi, 3), (set("/b", -1), 0), (set("/zookeeper", 0), 0)] {
         server.send(other, 1, &set("/b", -1));
         server.prepare();
         server.publish();

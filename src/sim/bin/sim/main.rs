@@ -1,4 +1,4 @@
-//! `cargo run --release --bin sim -- --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first
+//! `cargo sim --seed N` runs simulated ensembles under faults; see docs/internals/simulator.md. At the first
 //! violation it reports the seed, the invariant and the shortest failing plan, and exits with code 1. With debug assertions, `--mutants`
 //! checks that each known bug is detected.
 
@@ -208,7 +208,7 @@ fn report(args: &SimArgs, plan: SimPlan, panic: &PanicHookInfo<'_>) {
     let shorter = shrink::shrink(args, plan, &what);
     eprintln!("{shorter}");
     match (Regression { what, mutant: args.mutant.clone(), plan: shorter }).write(&args.keep) {
-        Ok(()) => eprintln!("repeat: cargo run --release --bin sim -- --plan {} --verbose", args.keep.display()),
+        Ok(()) => eprintln!("repeat: cargo sim --plan {} --verbose", args.keep.display()),
         Err(error) => eprintln!("cannot save the plan: {error}"),
     }
 }
