@@ -117,7 +117,7 @@ fn step(disk: &SimDisk, journal: &mut Journal, now_ms: u64, act: impl FnOnce(&mu
                 let file = disk.open(&file_name(slot)).expect("no fault").expect("a slot that exists");
                 disk.write_at(&file, offset, frame.bytes()).expect("no fault");
                 disk.sync(&file).expect("no fault");
-                journal.written(op, Ok(()), now_ms, &mut effects);
+                journal.on_written(op, Ok(()), now_ms, &mut effects);
             }
             JournalEffect::Background(job) => {
                 let result = job.run(disk);

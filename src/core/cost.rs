@@ -22,7 +22,7 @@ pub const WRITE: u64 = 2000;
 pub const BYTE_WRITTEN: u64 = 6;
 /// Each byte of a write on its shard: a multi is decoded once for validation and again for its cost.
 pub const BYTE_DECODED: u64 = 2;
-/// Each level of a path: comparing the name, updating subtree counts, and looking up watches and quotas.
+/// Each level of a path, at worst: comparing the name, updating subtree counts, and looking up watches and quotas.
 pub const LEVEL: u64 = 250;
 /// Visiting one child of a node or one ephemeral node of a session, excluding its name.
 pub const CHILD: u64 = 300;

@@ -120,8 +120,8 @@ impl ChangeRecorder {
         // The most common writes change one node, whose previous value can go directly into the record.
         let (write, kind) = match &txn.op {
             ArchivedOp::Change(write @ ArchivedChange::Create { .. }) => (write, FeedChangeKind::Created),
-            ArchivedOp::Change(write @ ArchivedChange::SetData { path, .. }) => {
-                self.push_previous(tree.find(path).map(|node| (node.data(), node.stat())));
+            ArchivedOp::Change(write @ ArchivedChange::SetData { .. }) if let [path] = paths => {
+                self.push_previous(tree.find_changed(path).map(|node| (node.data(), node.stat())));
                 (write, FeedChangeKind::DataChanged)
             }
             _ => {

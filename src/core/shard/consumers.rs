@@ -114,6 +114,8 @@ impl Consumer {
     }
 }
 
+const SCANNED_PATHS_MAX: usize = 4;
+
 /// The consumers of one path.
 #[derive(Default)]
 struct PathConsumers {
@@ -211,6 +213,18 @@ impl Consumers {
             *idle_count -= by_path.values_mut().flat_map(|of_path| &mut of_path.idle).map(wake).sum::<usize>();
             return;
         };
+        // Few paths are compared with a change faster than its ancestors are looked up.
+        if by_path.len() <= SCANNED_PATHS_MAX {
+            for (top, PathConsumers { idle: [plain, recursive], .. }) in by_path {
+                let mut changed = batch.changes.iter().map(|change| batch.path(change)).filter(|changed| path::is_within(changed, top));
+                while !(plain.is_empty() && recursive.is_empty())
+                    && let Some(changed) = changed.next()
+                {
+                    *idle_count -= wake(recursive) + if top.len() == changed.len() { wake(plain) } else { 0 };
+                }
+            }
+            return;
+        }
         for change in &batch.changes {
             if *idle_count == 0 {
                 return;

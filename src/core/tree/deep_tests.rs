@@ -46,7 +46,7 @@ fn every_view_has_exact_totals_however_late_it_is_read() {
         match (state.find(&path).is_some(), rng.below(400)) {
             (false, _) => create(&mut state, &path),
             (true, 0) => apply(&mut state, OwnedChange::DeleteTree { path: path::parent(&parent).unwrap().into() }),
-            (true, size @ 1..200) => apply(&mut state, OwnedChange::SetData { path, data: Some(vec![0; size as usize]), version: step }),
+            (true, size @ 1..200) => apply(&mut state, OwnedChange::SetData { path, data: Some(vec![0; size]), version: step }),
             (true, _) => apply(&mut state, OwnedChange::Delete { path }),
         }
         if step % 3 == 0 {

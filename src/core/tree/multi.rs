@@ -79,7 +79,7 @@ struct MultiCheck<'s, 't> {
 
 impl TreeState {
     /// Returns the reason why a change could not be applied after those before it. Otherwise notes the parents' numbers in `paths`.
-    pub(super) fn check_multi<'t>(&self, changes: &[ArchivedChange<'_>], paths: &mut [ChangePath<'t>]) -> ApplyResult<()> {
+    pub(super) fn check_multi(&self, changes: &[ArchivedChange<'_>], paths: &mut [ChangePath<'_>]) -> ApplyResult<()> {
         let mut check = MultiCheck { state: self, nodes: SmallVec::new(), index: HashTable::new(), deleted: None };
         for (index, change) in changes.iter().enumerate() {
             self.prefetch_in_multi(paths, index);

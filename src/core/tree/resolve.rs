@@ -3,7 +3,7 @@
 use super::block::NONE;
 use super::nodes::NodeExtra;
 use super::path::{self, HashedPath};
-use super::{TreeState, TreeView};
+use super::{NodeRef, TreeState, TreeView};
 use falconer_wire::txn::ArchivedChange;
 
 /// 32 KiB.
@@ -17,7 +17,7 @@ pub(crate) struct ChangePath<'t> {
     pub(super) key: u64,
     /// Empty unless the change creates or deletes a node that can have a parent.
     pub(super) parent: HashedPath<'t>,
-    /// The parent's number, once the check of a multi has verified the path. Otherwise [`NONE`].
+    /// The parent's number, once the path is verified. Otherwise [`NONE`].
     pub(super) parent_number: u32,
 }
 
@@ -80,6 +80,14 @@ impl ParentNumbers {
 }
 
 impl TreeState {
+    /// Returns the node of the change that is applied next, which then need not verify its path again.
+    #[inline]
+    pub(crate) fn find_changed(&self, path: &mut ChangePath<'_>) -> Option<NodeRef<'_>> {
+        let node = self.node(self.locate(path, NONE)?.handle);
+        path.parent_number = node.node().parent();
+        Some(node)
+    }
+
     /// Returns the number and the record of the node at this path, if it has recently been a parent.
     #[inline(always)]
     pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
