@@ -1,8 +1,8 @@
 //! Microbenchmarks of the server's components, each a small fixed amount of work: codec, tree, write validation, commit
 //! ring, log batch, watch fan-out, snapshot chunk and whole loop iterations.
 //!
-//! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once. `components --run NAME COUNT` runs only one,
-//! COUNT times, for benches/instructions.
+//! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once. `components --run NAME COUNT` runs
+//! only one, COUNT times, for benches/instructions.
 
 mod peer_frames;
 mod trees;

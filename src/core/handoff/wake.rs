@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 /// Testing more changes takes longer than waking a shard.
 const CHANGES_MAX: usize = 256;
+const PROBES_MAX: usize = 4 * CHANGES_MAX;
 
 /// Tests one batch against the filters of several shards. It hashes each path once, and only if a shard has watches.
 pub struct BatchProbes<'a> {
@@ -44,10 +45,12 @@ impl<'a> BatchProbes<'a> {
         }
     }
 
+    /// Returns `None` if that would take too long.
     fn add_ancestors(&mut self, levels: u64) -> Option<()> {
         if levels != 0 {
             for change in self.committed.changes() {
-                self.probes.extend(FilterProbe::of_ancestors(self.committed.path(change), levels)?);
+                let more = FilterProbe::of_ancestors(self.committed.path(change), levels).filter(|_| self.probes.len() < PROBES_MAX)?;
+                self.probes.extend(more);
             }
             self.levels |= levels;
         }

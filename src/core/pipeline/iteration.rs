@@ -2,8 +2,8 @@
 //! `TreeState`.
 //!
 //! It runs on exactly one core. In every loop iteration the host calls [`Pipeline::on_log_written`] for each completed log write,
-//! [`Pipeline::on_task_done`] and similar methods for messages from other threads, and [`Pipeline::run_iteration`] once its shard has applied what was
-//! published. After each call the host executes the effects and delivers the shard messages.
+//! [`Pipeline::on_task_done`] and similar methods for messages from other threads, and [`Pipeline::run_iteration`] once its shard has
+//! applied what was published. After each call the host executes the effects and delivers the shard messages.
 
 use super::apply_stage::ApplyStage;
 use super::commit_window::CommitWindow;

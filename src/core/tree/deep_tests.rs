@@ -1,4 +1,4 @@
-//! Tests of stored paths and deferred totals, which need more changes per parent than the model tests make.
+//! Tests of stored paths and deferred totals over many versions.
 
 use super::block::is_path;
 use super::model::{OwnedChange, OwnedOp, batch_of};

@@ -11,8 +11,8 @@
 //! All `unsafe` code of the tree is here and in `memory`. Its soundness rests on three rules; the first two are checked on every access:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
-//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload, its
-//!    old object or a different one.
+//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload,
+//!    its old object or a different one.
 
 mod memory;
 

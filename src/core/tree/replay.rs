@@ -171,6 +171,16 @@ mod tests {
     }
 
     #[test]
+    fn a_recreated_container_is_indexed_before_it_stores_its_path() {
+        let container =
+            |parent_creates| OwnedOp::One(OwnedChange::Create { path: "/a/b".into(), data: None, acl: 0, owner: i64::MIN, parent_creates });
+        let delete = OwnedOp::One(OwnedChange::DeleteTree { path: "/a/b".into() });
+        let mut ops = vec![create("/a", 1), container(1), create("/a/b/c", 1), delete, container(2)];
+        ops.extend((1..=40).map(|number| create(&format!("/a/b/{number}"), number)));
+        assert_eq!(replay(&ops).find("/a/b").unwrap().num_children(), 40);
+    }
+
+    #[test]
     fn a_quota_counts_unindexed_nodes() {
         let quota = ["/zookeeper/quota/a", "/zookeeper/quota/a/zookeeper_limits", "/zookeeper/quota/a/zookeeper_stats"];
         let ops = [create("/a", 1), create(quota[0], 1), create(quota[1], 1), create("/a/b", 1), create(quota[2], 2), create("/a/c", 2)];

@@ -93,6 +93,7 @@ impl TreeState {
     pub(super) fn recent_parent(&self, parent: HashedPath<'_>) -> Option<(u32, NodeExtra)> {
         let (number, nodes, mem) = (self.parent_numbers.guess(parent), &self.root.nodes, self.heap.mem());
         let record = nodes.record(mem, number);
-        (!record.node.is_none() && nodes.is_at(mem, record.node, parent.path)).then_some((number, record))
+        // A free record has no creates. Nor has a new node with a reused number, which a log replay may not have indexed yet.
+        (record.creates > 0 && nodes.is_at(mem, record.node, parent.path)).then_some((number, record))
     }
 }

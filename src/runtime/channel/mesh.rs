@@ -54,7 +54,7 @@ impl SleepFlag {
     }
 
     /// Called by a producer that has published something which the consumer may not need. If this returns false, the consumer sees the data
-    /// before it sleeps. Otherwise the producer sees all that the consumer wrote before its announcement, and can decide whether to `claim`.
+    /// before it sleeps. Otherwise the producer sees all that the consumer wrote before its announcement, and may then `claim`.
     pub(crate) fn is_announced(&self) -> bool {
         self.0.0.fetch_or(0, Ordering::AcqRel) == 1
     }
