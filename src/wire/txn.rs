@@ -69,7 +69,9 @@ impl<'a> ArchivedTxn<'a> {
             _ => &[],
         }
     }
+}
 
+impl ArchivedTxn<'_> {
     /// Returns the transaction's time. The record that begins an epoch has none.
     #[doc(hidden)]
     pub fn known_time_ms(&self) -> Option<i64> {

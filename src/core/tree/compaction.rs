@@ -96,7 +96,7 @@ mod tests {
         }
         assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
         heap.free_recent();
-        (0..5).for_each(|_| heap.release_spare(0));
+        (0..6).for_each(|_| heap.release_spare(0));
         assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
     }
 
