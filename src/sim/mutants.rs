@@ -153,7 +153,6 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("OneShotWatchesStay", 3),
     ("ChildWatchersSleep", 9),
     ("RepliesOvertakeEvents", 162),
-    ("RequestsPassTheirSession", 45),
     ("ForwardsWithoutEnd", 2),
     ("RequestsHappenTwice", 6),
     ("NamesLeaderTooEarly", 4),
