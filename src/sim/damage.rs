@@ -1,6 +1,8 @@
 //! Injects disk corruption: bit flips, misdirected writes and lost files. The location is derived from a number in the plan.
 
 use falconer_core::log::disk::Disk;
+use falconer_core::log::recovery::inspect;
+use falconer_core::log::segment::LocalHeader;
 use falconer_core::log::snapshot::zxid_of;
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::SimRng;
@@ -53,7 +55,8 @@ fn rot_one_of(disk: &SimDisk, blocks: &[(String, u64)], pick: u32) -> bool {
 }
 
 /// Overwrites one block with another. The source keeps its data or reads as zeros; zeros only if it was written after the target, because a
-/// later write to the target would have overwritten it.
+/// later write to the target would have overwritten it. A block without a header does not say where it belongs, so it is not taken from the
+/// last batch: that would look like a torn write.
 pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     let mut rng = SimRng::new(u64::from(pick));
     let blocks: Vec<_> = used_blocks(disk).into_iter().filter(|(name, _)| name.starts_with("log.")).collect();
@@ -62,9 +65,16 @@ pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     }
     let ((from, from_at), (to, to_at)) = (rng.pick(&blocks).clone(), rng.pick(&blocks).clone());
     let block = disk.contents(&from)[from_at as usize..from_at as usize + BLOCK_BYTES].to_vec();
+    let is_traceable = LocalHeader::decode(&block).is_some() || !looks_torn_without(disk, &from, from_at);
     disk.overwrite(&to, to_at, &block);
-    if rng.chance(50) && disk.written(&from, from_at) > disk.written(&to, to_at) {
+    if rng.chance(50) && is_traceable && disk.written(&from, from_at) > disk.written(&to, to_at) {
         disk.zero(&from, from_at, BLOCK_BYTES as u64);
     }
     true
+}
+
+fn looks_torn_without(disk: &SimDisk, name: &str, offset: u64) -> bool {
+    let copy = disk.fork();
+    copy.zero(name, offset, BLOCK_BYTES as u64);
+    matches!((inspect(disk), inspect(&copy)), (Ok(before), Ok(after)) if after.tail != before.tail)
 }

@@ -44,6 +44,8 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("ForgetsForwardedOnRenewal", "forgets requests that were forwarded before a renewal"),
     ("LeaderCountsUnconfirmed", "a leader counts its own log before it is durable"),
     ("ReplacedSegmentsComeBack", "recovery accepts segments of a replaced log"),
+    ("LeaseNeverEnds", "a server that cannot win an election renews its pre-vote lease forever"),
+    ("RepairErasesLastWrite", "a log repair overwrites the misdirected last batch"),
     ("StrayHeaderLooksTorn", "recovery takes a misdirected segment header for a torn write"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),
     ("ChildWatchersSleep", "a commit does not wake a shard for its child watches"),

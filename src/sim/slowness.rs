@@ -33,7 +33,11 @@ pub(crate) fn lasting_slowness(plan: &mut SimPlan, rng: &mut SimRng) {
         2 => {
             plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters));
             plan.faults.push((0, network(5000, *rng.pick(&[1, 150]))));
-            plan.faults.extend(rng.chance(50).then_some(leader_crash));
+            if rng.chance(50) {
+                plan.faults.push(leader_crash);
+                // After the election, up to two servers catch up in turn, and each read of the leader's log takes up to 6.5 s.
+                plan.duration_ms = 50_000;
+            }
         }
         // The server with the fast disk cannot measure how long its voters take.
         3 => plan.faults.extend(slow_disks(HALF_SECOND_FSYNC, 1..=plan.voters - 1)),

@@ -117,6 +117,9 @@ fn scan_for_repair<D: Disk>(disk: &D, corruption: &LogCorruption) -> Result<Opti
     let Some(index) = slots.run.iter().position(|header| header.slot == corruption.slot) else { return Ok(None) };
     let next = slots.run.get(index + 1).map(|next| next.base);
     let Some(range) = find_corrupt_range(disk, &superblock, &slots.run[index], next, corruption.offset)? else { return Ok(None) };
+    if holds_last_write(disk, &superblock, &range, slots.run.last().unwrap_or(&range.segment))? {
+        return Ok(None);
+    }
     let segments = slots.run.iter().map(|header| index_readable_frames(disk, &superblock, header)).collect::<Result<Vec<_>, _>>()?;
     Ok(Some(RecoveredLog {
         salt: 0,
@@ -168,6 +171,28 @@ fn find_corrupt_range<D: Disk>(
     };
     let is_repairable = |(to, last, _): &(u64, MissingBatch, bool)| *to > from && (last.is_after(after) || last.chain == after.chain);
     Ok(end.filter(is_repairable).map(|(to, last, log_continues)| CorruptRange { segment: *segment, from, to, log_continues, after, last }))
+}
+
+/// Whether a misdirected write has left a batch in `range` that belongs at the end of the `last` segment. A repair would erase the only
+/// evidence that the server may have acknowledged it.
+fn holds_last_write<D: Disk>(disk: &D, superblock: &Superblock, range: &CorruptRange, last: &SegmentHeader) -> Result<bool, RecoveryError> {
+    let mut reader = verify::open(disk, superblock, range.segment.slot)?;
+    let mut newest = None;
+    for offset in (range.from..range.to).step_by(BLOCK_BYTES) {
+        let block =
+            reader.view(offset, BLOCK_BYTES).map_err(|fault| to_recovery_error(disk, range.segment.slot, range.after.zxid, fault))?;
+        let stray =
+            LocalHeader::decode(block).filter(|local| local.length > 0 && local.is_of(last) && !local.belongs(&range.segment, offset));
+        newest = newest.max(stray.map(|local| local.at));
+    }
+    let Some(stray) = newest.filter(|_| !falconer_wire::mutant!(RepairErasesLastWrite)) else { return Ok(false) };
+    let mut is_recorded = false;
+    let read = intact_frames(&mut verify::open(disk, superblock, last.slot)?, last, stray.offset, |_, local, _| {
+        is_recorded = local.at == stray || local.durable_upto > stray;
+        !is_recorded
+    });
+    read.map_err(|fault| to_recovery_error(disk, last.slot, last.base.zxid, fault))?;
+    Ok(!is_recorded)
 }
 
 /// Builds the seek points of a segment, including those after corrupt ranges.

@@ -236,9 +236,11 @@ impl ZabContext {
         !self.disk.is_writing_promise() && (self.is_disk_idle() || mutant!(ClaimsWhatIsInMemory))
     }
 
-    /// Whether `peer` may lead: it is a voter, or it has a newer membership than ours, in which it may have become one.
+    /// Whether `peer` may lead: it is a voter, or its membership is not older than ours. A newer one may make it a voter. If ours removes
+    /// it, the peer has not seen that commit and needs a quorum of both memberships; its log may be the only one that they accept.
     pub fn may_lead(&self, peer: u16, members: Zxid) -> bool {
-        self.voters.is_voter(peer) || members > self.voters.version()
+        let is_leaving = members == self.voters.version() && members > Zxid::ZERO;
+        self.voters.is_voter(peer) || members > self.voters.version() || is_leaving
     }
 
     /// Whether a log that ends at `last` can hold every committed write, as far as this server knows.
@@ -264,9 +266,14 @@ impl ZabContext {
         self.may_lead(peer, members) && !fork && as_long && !forgets && self.may_hold_all_commits(last.zxid)
     }
 
+    /// Whether the pre-vote lease is held by a server that ranks above `peer`.
+    fn is_outranked(&self, peer: u16, last: Zxid) -> bool {
+        self.lease.as_ref().is_some_and(|lease| self.now_ms < lease.until_ms && (last, peer) < lease.to)
+    }
+
     /// Grants `peer` the pre-vote lease and returns its end, unless the peer ranks below the current holder.
     fn grant_lease(&mut self, peer: u16, last: Zxid) -> Option<u64> {
-        if self.lease.as_ref().is_some_and(|lease| self.now_ms < lease.until_ms && (last, peer) < lease.to) {
+        if self.is_outranked(peer, last) {
             return None;
         }
         let until_ms = self.now_ms + self.timeouts.pre_vote_lease_ms(peer, self.now_ms);

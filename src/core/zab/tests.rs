@@ -279,6 +279,18 @@ fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
 }
 
 #[test]
+fn a_voter_that_has_not_seen_its_removal_commit_gets_votes() {
+    let removal = Zxid::new(1, 5);
+    let votes_for = |members| {
+        let last = LogPosition { zxid: removal, chain: 1 };
+        let mut net = ZabTestNet::with(2, 1, |_| start(&[last], 1), |config| ZabConfig { ensemble_since: removal, ..config });
+        net.zab(1).receive(3, PeerMessage::NewEpoch { epoch: 2, term: EpochKind::Vote, cluster: 7, last, members, version: 1 }, 0);
+        std::iter::from_fn(|| net.zab(1).next_effect()).any(|effect| matches!(effect, ZabEffect::Promise(_)))
+    };
+    assert_eq!([Zxid::ZERO, Zxid::new(1, 2), removal].map(votes_for), [false, false, true]);
+}
+
+#[test]
 fn the_longer_log_leads_and_the_other_is_truncated() {
     let zero = LogPosition::default();
     let first = batch(Zxid::begin(1), 0, Zxid::ZERO);

@@ -364,12 +364,14 @@ impl World {
             return false;
         }
         let machine = self.machine(server);
-        let Ok(before) = recovery::inspect(&machine.disk) else { return false };
+        // After a failed write, the page cache can hold a durability marker that the disk lacks.
+        let inspect = |disk: &SimDisk| recovery::sync_and_inspect(disk, || None);
+        let Ok(before) = inspect(&machine.disk.fork()) else { return false };
         let changed = machine.disk.fork();
         if !change(&changed, pick) {
             return false;
         }
-        if let Ok(after) = recovery::inspect(&changed) {
+        if let Ok(after) = inspect(&changed) {
             let promised = |found: &RecoveredLog| (found.promise().epoch, found.promise().to);
             assert_eq!(promised(&after), promised(&before), "D22: server {server} loses a promise through one corrupt block");
             assert!(after.tail.zxid >= before.vouched.zxid, "D22: server {server} loses {:x?} through one corrupt block", before.vouched);

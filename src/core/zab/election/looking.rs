@@ -6,7 +6,7 @@ use crate::zab::message::EpochKind;
 use crate::zab::role::NextRole;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::zab) struct LookingState {
     /// Time of the next pre-vote round; `u64::MAX` for never.
@@ -16,11 +16,14 @@ pub(in crate::zab) struct LookingState {
     responses: BTreeMap<u16, PreVoteResponse>,
     /// Responses from the previous round, for status reports: the current round may be incomplete.
     previous: BTreeMap<u16, PreVoteResponse>,
+    /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win would block the others forever.
+    leased: BTreeSet<u16>,
 }
 
 impl LookingState {
     pub fn new(next_round_ms: u64) -> LookingState {
-        LookingState { next_round_ms, requested_ms: None, round: 0, responses: BTreeMap::new(), previous: BTreeMap::new() }
+        let (responses, previous, leased) = Default::default();
+        LookingState { next_round_ms, requested_ms: None, round: 0, responses, previous, leased }
     }
 
     pub fn deadline_ms(&self, cx: &ZabContext) -> u64 {
@@ -66,7 +69,11 @@ impl LookingState {
         if goes_first && (is_recent || cx.timeouts.awaits_pre_vote_reply(peer, self.round)) {
             return false;
         }
+        if self.leased.contains(&peer) && !mutant!(LeaseNeverEnds) {
+            return !cx.is_outranked(peer, last);
+        }
         let Some(until_ms) = cx.grant_lease(peer, last) else { return false };
+        self.leased.insert(peer);
         self.next_round_ms = self.next_round_ms.max(until_ms);
         true
     }
