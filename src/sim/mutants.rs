@@ -45,6 +45,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("LeaderCountsUnconfirmed", "a leader counts its own log before it is durable"),
     ("ReplacedSegmentsComeBack", "recovery accepts segments of a replaced log"),
     ("LeaseNeverEnds", "a server that cannot win an election renews its pre-vote lease forever"),
+    ("LocalSessionStartsEarly", "a local session reads before the server has applied its first epoch"),
     ("RepairErasesLastWrite", "a log repair overwrites the misdirected last batch"),
     ("StrayHeaderLooksTorn", "recovery takes a misdirected segment header for a torn write"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),

@@ -1,6 +1,7 @@
 //! Decides whether the server is open to clients, and which of their requests are still valid.
 
 use crate::handoff::message::FromSequencer;
+use falconer_wire::zxid::Zxid;
 
 /// The caller sends [`ClientGate::route`] to the shards after each change.
 pub(super) struct ClientGate {
@@ -9,15 +10,27 @@ pub(super) struct ClientGate {
     /// Incremented when the requests in flight are abandoned. Requests that carry an older one are ignored.
     generation: u32,
     is_quorum_lost: bool,
+    /// The start of the first epoch since startup. Until it is applied, the tree may lack writes that this server has acknowledged.
+    current_from: Option<Zxid>,
 }
 
 impl ClientGate {
     pub fn new(is_open: bool, now_ms: u64) -> ClientGate {
-        ClientGate { is_open, leaderless_since_ms: Some(now_ms), generation: 0, is_quorum_lost: false }
+        let current_from = is_open.then_some(Zxid::ZERO);
+        ClientGate { is_open, leaderless_since_ms: Some(now_ms), generation: 0, is_quorum_lost: false, current_from }
     }
 
     pub fn is_open(&self) -> bool {
         self.is_open
+    }
+
+    pub fn on_epoch(&mut self, epoch: u32) {
+        self.current_from.get_or_insert(Zxid::begin(epoch));
+    }
+
+    /// Whether the gate is open only for requests that wait for a commit.
+    pub fn is_starting(&self, applied: Zxid) -> bool {
+        self.is_open && self.current_from.is_some_and(|from| applied < from)
     }
 
     pub fn generation(&self) -> u32 {

@@ -178,6 +178,9 @@ impl Sequencer {
     /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
     pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> bool {
         let what = match submit.opcode {
+            op::CREATE_SESSION if self.gate.is_starting(state.applied()) && !falconer_wire::mutant!(LocalSessionStartsEarly) => {
+                SequencerResponse::Drop
+            }
             op::CREATE_SESSION => self.local.create(&self.config, origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
                 let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");

@@ -472,9 +472,11 @@ impl Sequencer {
         match change {
             RoleChange::Lead { epoch } => {
                 self.begin_epoch(epoch);
+                self.gate.on_epoch(epoch);
                 self.on_leader_found();
             }
-            RoleChange::Follow { leader, .. } => {
+            RoleChange::Follow { epoch, leader } => {
+                self.gate.on_epoch(epoch);
                 self.on_leader_found();
                 self.resume(leader);
             }
