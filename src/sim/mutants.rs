@@ -46,6 +46,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("ReplacedSegmentsComeBack", "recovery accepts segments of a replaced log"),
     ("LeaseNeverEnds", "a server that cannot win an election renews its pre-vote lease forever"),
     ("LocalSessionStartsEarly", "a local session reads before the server has applied its first epoch"),
+    ("MovedServerBreaksTie", "a server whose address changes supports the old list and the new one in turn"),
     ("RepairErasesLastWrite", "a log repair overwrites the misdirected last batch"),
     ("StrayHeaderLooksTorn", "recovery takes a misdirected segment header for a torn write"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),

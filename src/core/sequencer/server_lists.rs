@@ -258,8 +258,10 @@ impl ServerLists {
         if !is_intended && waiting_for.is_empty() {
             waiting_for.clone_from(&kept);
         }
-        // A server whose own address is the only difference runs with both lists.
-        let is_wanted = is_intended && is_majority(&|id| configured_on.contains(&id)) && !is_majority(&|id| self.runs_with(id, current));
+        // A server whose own address is the only difference runs with both lists, and abstains. One that is down may have either list.
+        let is_for = |id: &&u16| configured_on.contains(id) && (!self.runs_with(**id, current) || mutant!(MovedServerBreaksTie));
+        let prevails = kept.iter().filter(is_for).count() > kept.iter().filter(|id| !configured_on.contains(id)).count();
+        let is_wanted = is_intended && prevails && !is_majority(&|id| self.runs_with(id, current));
         let approval = match () {
             () if mutant!(AdoptsAnyList) => Approval::Approved,
             () if !is_wanted => Approval::Lacking,

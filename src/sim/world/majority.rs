@@ -28,7 +28,9 @@ impl World {
         let may_reject =
             self.plan.limited_server().is_some_and(is_member) && tree.memory_bytes() - tree.view().pinned_bytes() > *LOW_TREE_LIMIT;
         let commits = sequencer.committed() > progress.committed || sequencer.waits().proposed_bytes == 0;
-        if sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full()) {
+        // An operator may make the limited server one of two voters, and then no majority is healthy.
+        let is_needed = self.plan.limited_server().is_some_and(|limited| !self.invariants.is_quorum(|other| other != limited));
+        if is_needed || sequencer.proposes() && commits && (may_reject || !sequencer.is_tree_full()) {
             *progress = MajorityProgress { at_us: self.now_us, committed: sequencer.committed() };
         }
         let outage_us = self.now_us - progress.at_us;
