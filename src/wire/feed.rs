@@ -298,6 +298,7 @@ pub struct FeedChange<'a> {
 }
 
 impl<'a> FeedChange<'a> {
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.kind as u8);
         write_string(out, self.path);

@@ -17,7 +17,10 @@ pub fn validate(path: &str) -> bool {
 #[inline]
 fn is_plain(path: &[u8]) -> bool {
     let is_odd = |(before, byte): (&u8, &u8)| !(b' '..=b'~').contains(byte) | (*before == b'/') & matches!(byte, b'/' | b'.');
-    !path.iter().zip(&path[1..]).fold(path.ends_with(b"/"), |any, pair| any | is_odd(pair))
+    let has_odd = |part: &[u8]| part.iter().zip(&part[1..]).fold(false, |any, pair| any | is_odd(pair));
+    // Parts of a fixed length compile to vector instructions. The last one may overlap the previous one.
+    let Some(last) = path.last_chunk::<17>() else { return !has_odd(path) && !path.ends_with(b"/") };
+    !path.ends_with(b"/") && !has_odd(last) && !(0..path.len() - 17).step_by(16).any(|at| has_odd(&path[at..at + 17]))
 }
 
 fn valid_component(component: &str) -> bool {

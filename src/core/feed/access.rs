@@ -9,7 +9,7 @@
 use super::batch::{AclIndex, ChangeBatch, RecordedChange};
 use super::deleted::DeletedAcls;
 use crate::cost;
-use crate::tree::{TreeView, path};
+use crate::tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::record::Acl;
 use std::cell::Cell;
 
@@ -31,25 +31,28 @@ impl<'a> ChangeAccess<'a> {
         batch.acl(acl).is_none_or(|acl| (self.permits)(acl))
     }
 
-    /// Returns whether the reader can now read the node that had `path` at `change`.
-    pub fn can_read(&self, path: &str, change: &RecordedChange) -> bool {
+    /// Returns `None` unless the reader may learn that `path` existed at `change`, and otherwise whether it can read that node now.
+    /// `is_requested`: whether the reader has named a path itself.
+    pub fn can_read(&self, mut path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
+        let mut node = self.view.find(path);
+        let is_readable = self.permits_now(path, node, change);
+        while !is_requested(path) {
+            path = path::parent(path)?;
+            node = node.map(|child| child.parent()).or_else(|| self.view.find(path));
+            self.permits_now(path, node, change).then_some(())?;
+        }
+        Some(is_readable)
+    }
+
+    /// `node` has the path today.
+    #[inline]
+    fn permits_now(&self, path: &str, node: Option<NodeRef<'_>>, change: &RecordedChange) -> bool {
         if falconer_wire::mutant!(FeedIgnoresLaterAcls) {
             return true;
         }
         self.work.set(self.work.get() + cost::LOOKUP + path.len() as u64);
-        self.view.find(path).is_none_or(|node| (self.permits)(self.view.acl(node.acl_id())))
+        node.is_none_or(|node| node.acl_id() == AclId::OPEN || (self.permits)(self.view.acl(node.acl_id())))
             && self.deleted.last_acl(path, change.id(), self.view.applied()).is_none_or(self.permits)
-    }
-
-    /// Returns whether the reader may learn that `path` existed at `change`. `is_requested`: whether the reader has named a path itself.
-    pub fn can_list(&self, mut path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> bool {
-        while !is_requested(path) {
-            match path::parent(path) {
-                Some(parent) if self.can_read(parent, change) => path = parent,
-                _ => return false,
-            }
-        }
-        true
     }
 
     pub(super) fn work(&self) -> u64 {

@@ -188,8 +188,8 @@ impl ChangeBatch {
         self.changes.push(RecordedChange { zxid, time_ms, kind, acl, other_acl, number, path_bytes, previous_bytes, encoded });
     }
 
-    /// Appends the batch in the format of the change files.
-    pub(super) fn store(&self, out: &mut Vec<u8>) {
+    /// Appends the start of the batch in the format of the change files, and returns the rest.
+    pub(super) fn store(&self, out: &mut Vec<u8>) -> &[u8] {
         let fields = [self.end.cluster, self.start.zxid.0, self.start.chain, self.first_zxid.0, self.end.zxid.0, self.end.chain];
         out.extend_from_slice(fields.map(u64::to_be_bytes).as_flattened());
         write_bool(out, self.is_restore);
@@ -207,12 +207,13 @@ impl ChangeBatch {
             }
         }
         write_i32(out, self.changes.len() as i32);
+        out.reserve(self.changes.len() * STORED_CHANGE_BYTES);
         for change in &self.changes {
             out.extend_from_slice([change.zxid.0, change.time_ms as u64].map(u64::to_be_bytes).as_flattened());
             let fields = [change.acl.0, change.other_acl.0, change.encoded.len() as u32, change.previous_bytes];
             out.extend_from_slice(fields.map(u32::to_be_bytes).as_flattened());
         }
-        out.extend_from_slice(&self.encoded);
+        &self.encoded
     }
 
     /// Reverses [`ChangeBatch::store`]. Reads `r` to its end.

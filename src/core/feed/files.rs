@@ -10,7 +10,8 @@ use falconer_wire::feed::FeedPosition;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use std::ops::Range;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 const PREFIX: &str = "changes.";
 /// Seeds the checksums, so that files in another format are dropped.
@@ -211,7 +212,7 @@ impl ChangeFiles {
 
     /// Appends batches. The files keep only what leads to each batch without a gap.
     pub fn append<'b, D: Disk>(&mut self, disk: &D, batches: impl Iterator<Item = &'b ChangeBatch>, limits: ChangeFileLimits, now_ms: u64) {
-        let (mut batches, mut records) = (batches.peekable(), Vec::new());
+        let mut batches = batches.peekable();
         let file_bytes = (limits.bytes_max / 16).clamp(FILE_BYTES.0, FILE_BYTES.1);
         while let Some(&first) = batches.peek() {
             if self.end.zxid > first.start.zxid {
@@ -221,17 +222,16 @@ impl ChangeFiles {
                 self.clear(disk);
                 self.end = first.start;
             }
-            let (mut end, mut sizes) = (self.end, Vec::new());
-            records.clear();
-            while records.len() < IO_BYTES.min(file_bytes as usize)
+            let (mut end, mut sizes, mut records) = (self.end, Vec::new(), Records::default());
+            while records.bytes < IO_BYTES.min(file_bytes as usize)
                 && let Some(batch) = batches.next_if(|batch| batch.start == end)
             {
-                sizes.extend((batch.end != end).then(|| (batch, encode(batch, &mut records))));
+                sizes.extend((batch.end != end).then(|| (batch, records.push(batch))));
                 end = batch.end;
             }
-            self.trim(disk, limits, records.len() as u64, now_ms);
-            self.has_dropped |= records.len() as u64 > limits.bytes_max;
-            if (1..=limits.bytes_max).contains(&(records.len() as u64)) {
+            self.trim(disk, limits, records.bytes as u64, now_ms);
+            self.has_dropped |= records.bytes as u64 > limits.bytes_max;
+            if (1..=limits.bytes_max).contains(&(records.bytes as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
                     Ok(file) => sizes.into_iter().for_each(|(batch, bytes)| file.note(batch, bytes)),
                     Err(error) => {
@@ -239,21 +239,27 @@ impl ChangeFiles {
                         self.clear(disk);
                     }
                 }
-                self.bytes += if self.files.is_empty() { 0 } else { records.len() as u64 };
+                self.bytes += if self.files.is_empty() { 0 } else { records.bytes as u64 };
             }
             self.end = end;
         }
     }
 
     /// Writes records after the last one, and returns their file.
-    fn write<D: Disk>(&mut self, disk: &D, records: &[u8], file_bytes: u64, now_ms: u64) -> Result<&mut ChangeFile, ChangeFileError> {
+    fn write<D: Disk>(
+        &mut self,
+        disk: &D,
+        records: &Records<'_>,
+        file_bytes: u64,
+        now_ms: u64,
+    ) -> Result<&mut ChangeFile, ChangeFileError> {
         if !self.is_appendable || self.files.back().is_none_or(|last| last.bytes >= file_bytes) {
             self.files.push_back(ChangeFile { start: self.end.zxid, ..ChangeFile::default() });
             self.is_appendable = true;
         }
         let last = self.files.back_mut().expect("a file was just added");
         let file = if last.bytes == 0 { disk.create(&last.name())? } else { disk.open(&last.name())?.ok_or(ChangeFileError::Corrupt)? };
-        disk.write_at(&file, last.bytes, records)?;
+        disk.write_parts_at(&file, last.bytes, &records.parts())?;
         last.written_ms = now_ms;
         Ok(last)
     }
@@ -310,14 +316,33 @@ impl ChangeFiles {
     }
 }
 
-/// Appends a record and returns its size.
-fn encode(batch: &ChangeBatch, out: &mut Vec<u8>) -> usize {
-    let start = out.len();
-    out.extend_from_slice(&[0; HEADER_BYTES]);
-    batch.store(out);
-    let header = [(out.len() - start) as u64, xxh3_64_with_seed(&out[start + HEADER_BYTES..], FORMAT)];
-    out[start..][..HEADER_BYTES].copy_from_slice(header.map(u64::to_be_bytes).as_flattened());
-    out.len() - start
+/// Consecutive records. Their changes are written from where they are.
+#[derive(Default)]
+struct Records<'b> {
+    heads: Vec<u8>,
+    /// The start of each record in `heads`, and its changes.
+    records: Vec<(Range<usize>, &'b [u8])>,
+    bytes: usize,
+}
+
+impl<'b> Records<'b> {
+    /// Appends a record and returns its size.
+    fn push(&mut self, batch: &'b ChangeBatch) -> usize {
+        let start = self.heads.len();
+        self.heads.extend_from_slice(&[0; HEADER_BYTES]);
+        let changes = batch.store(&mut self.heads);
+        let (header, head) = self.heads[start..].split_at_mut(HEADER_BYTES);
+        let (bytes, mut checksum) = (HEADER_BYTES + head.len() + changes.len(), Xxh3::with_seed(FORMAT));
+        [head, changes].into_iter().for_each(|part| checksum.update(part));
+        header.copy_from_slice([bytes as u64, checksum.digest()].map(u64::to_be_bytes).as_flattened());
+        self.records.push((start..self.heads.len(), changes));
+        self.bytes += bytes;
+        bytes
+    }
+
+    fn parts(&self) -> Vec<&[u8]> {
+        self.records.iter().flat_map(|(head, changes)| [&self.heads[head.clone()], changes]).collect()
+    }
 }
 
 fn remove<D: Disk>(disk: &D, file: &ChangeFile) {

@@ -7,7 +7,10 @@
 //! batch carries a compacted view of the unchanged tree.
 
 use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
-use crate::tree::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult, SessionRecord, TreeState, TreeView, TxnPrefetcher};
+use crate::tree::{
+    ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord, TreeState, TreeView, TxnPrefetcher, path,
+};
+use crate::watch::{ChangeSlots, FilterProbe};
 use falconer_wire::batch::Batch;
 use falconer_wire::prefetch;
 use falconer_wire::record::Acl;
@@ -79,6 +82,8 @@ struct StoredTxnOutcome {
 pub struct CommittedChange {
     pub kind: ChangeKind,
     path: StoredPath,
+    /// Known for most changes, so that no thread reads their paths just to rule out watches.
+    slots: Option<ChangeSlots>,
     /// The node's ACL, even if the node was deleted.
     pub acl: Option<Arc<[Acl]>>,
     /// The parent's ACL; for the root, its own.
@@ -93,7 +98,8 @@ enum StoredPath {
 
 impl CommittedChange {
     #[inline]
-    fn of(state: &TreeState, batch: &Batch, changed: NodeChange<'_>) -> CommittedChange {
+    fn of(state: &TreeState, batch: &Batch, changed: NodeChange<'_>, paths: &[ChangePath<'_>]) -> CommittedChange {
+        let slots = paths.iter().find_map(|path| path.hashes_of(&changed.path)).map(ChangeSlots::of);
         let path = match changed.path {
             Cow::Borrowed(path) => {
                 let start = path.as_ptr() as usize - batch.bytes().as_ptr() as usize;
@@ -101,7 +107,13 @@ impl CommittedChange {
             }
             Cow::Owned(path) => StoredPath::Owned(path.into()),
         };
-        CommittedChange { kind: changed.kind, path, acl: state.closed_acl(changed.acl), parent_acl: state.closed_acl(changed.parent_acl) }
+        CommittedChange {
+            kind: changed.kind,
+            path,
+            slots,
+            acl: state.closed_acl(changed.acl),
+            parent_acl: state.closed_acl(changed.parent_acl),
+        }
     }
 }
 
@@ -147,7 +159,7 @@ impl CommittedBatch {
             }
             let (first_result, first_change) = (results.len(), changes.len());
             results.extend_from_slice(&applied.results);
-            changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed)));
+            changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed, paths)));
             let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
             let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
             let (results, changes) = (first_result..results.len(), first_change..changes.len());
@@ -237,6 +249,18 @@ impl CommittedBatch {
             }
             StoredPath::Owned(path) => path,
         }
+    }
+
+    /// Returns the probes for watches on a changed node and on its parent.
+    #[inline]
+    pub(crate) fn probes(&self, change: &CommittedChange) -> [FilterProbe; 2] {
+        change.slots.unwrap_or_else(|| self.compute_slots(change)).probes(change.kind)
+    }
+
+    #[inline(never)]
+    fn compute_slots(&self, change: &CommittedChange) -> ChangeSlots {
+        let path = self.path(change);
+        ChangeSlots::of((path::hash(path), path::parent(path).map_or(0, path::hash)))
     }
 
     /// Discards everything but the batch.

@@ -1,17 +1,15 @@
 //! Decides whether a committed batch may fire the watches of a shard, so that the pipeline can leave the other shards asleep.
 
 use super::committed::CommittedBatch;
-use crate::tree::{ChangeKind, path};
 use crate::watch::{FilterProbe, WatchFilter};
 use falconer_wire::mutant;
-use falconer_wire::record::event;
 use smallvec::SmallVec;
 
 /// Testing more changes takes longer than waking a shard.
 const CHANGES_MAX: usize = 256;
 const PROBES_MAX: usize = 4 * CHANGES_MAX;
 
-/// Tests one batch against the filters of several shards. It hashes each path once, and only if a shard has watches.
+/// Tests one batch against the filters of several shards. It collects the probes once, and only if a shard has watches.
 pub struct BatchProbes<'a> {
     committed: &'a CommittedBatch,
     probes: SmallVec<[FilterProbe; 16]>,
@@ -37,11 +35,7 @@ impl<'a> BatchProbes<'a> {
 
     fn add_nodes(&mut self) {
         for change in self.committed.changes() {
-            let changed = self.committed.path(change);
-            self.probes.push(FilterProbe::of_event(change.kind.event(), changed));
-            if change.kind != ChangeKind::DataChanged && !mutant!(ChildWatchersSleep) {
-                self.probes.extend(path::parent(changed).map(|parent| FilterProbe::of_event(event::NODE_CHILDREN_CHANGED, parent)));
-            }
+            self.probes.extend_from_slice(&self.committed.probes(change)[..if mutant!(ChildWatchersSleep) { 1 } else { 2 }]);
         }
     }
 

@@ -74,6 +74,11 @@ pub trait Disk {
     fn read_at(&self, file: &Self::File, offset: u64, buf: &mut [u8]) -> Result<(), Errno>;
     /// Writes all of `buf` or fails. The data is not durable until [`Disk::sync`].
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno>;
+    /// Like [`Disk::write_at`], for consecutive parts.
+    #[doc(hidden)]
+    fn write_parts_at(&self, file: &Self::File, offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
+        self.write_at(file, offset, &parts.concat())
+    }
     /// Makes the file's data and length durable. After an error, the data must be written again: a second sync would report success.
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
     /// Drops cached data, so that the next read comes from stable storage. Call after [`Disk::sync`].
@@ -115,6 +120,9 @@ where
     }
     fn write_at(&self, file: &Self::File, offset: u64, buf: &[u8]) -> Result<(), Errno> {
         (**self).write_at(file, offset, buf)
+    }
+    fn write_parts_at(&self, file: &Self::File, offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
+        (**self).write_parts_at(file, offset, parts)
     }
     fn sync(&self, file: &Self::File) -> Result<(), Errno> {
         (**self).sync(file)

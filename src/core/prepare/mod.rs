@@ -212,6 +212,12 @@ pub(crate) fn parent_of(path: &str) -> Result<&str, Code> {
     parent.filter(|_| memchr::memchr(0, path.as_bytes()).is_none()).ok_or(Code::BAD_ARGUMENTS)
 }
 
+/// A NUL in the path takes precedence over other errors. No node has such a path, so only failed requests need to look for one.
+#[cold]
+fn unless_nul(path: &str, code: Code) -> Code {
+    parent_of(path).err().unwrap_or(code)
+}
+
 /// Validates writes, and tracks the changes that are proposed but not yet applied.
 #[derive(Default)]
 pub struct Preparer {
@@ -467,13 +473,12 @@ impl Preparer {
         found: &ChangeLookups<'_>,
         path: &'p str,
     ) -> Result<[(OverlayKey<'p>, NodeView); 2], Code> {
-        let (parent_key, key) = (self.overlay.key(parent_of(path)?), self.overlay.key(path));
-        if paths::is_special(path) {
-            return Err(Code::BAD_ARGUMENTS);
-        }
-        let parent = self.view_keyed(context, parent_key, found.parent).ok_or(Code::NO_NODE)?;
-        self.require(context, &parent, perm::DELETE)?;
-        Ok([(parent_key, parent), (key, self.view_keyed(context, key, found.node).ok_or(Code::NO_NODE)?)])
+        let parent = paths::parent(path).filter(|_| !paths::is_special(path)).ok_or(Code::BAD_ARGUMENTS)?;
+        let (parent_key, key) = (self.overlay.key(parent), self.overlay.key(path));
+        let fail = |code| unless_nul(path, code);
+        let parent = self.view_keyed(context, parent_key, found.parent).ok_or_else(|| fail(Code::NO_NODE))?;
+        self.require(context, &parent, perm::DELETE).map_err(fail)?;
+        Ok([(parent_key, parent), (key, self.view_keyed(context, key, found.node).ok_or_else(|| fail(Code::NO_NODE))?)])
     }
 
     /// Records the deletion of a node and updates its parent.

@@ -26,7 +26,8 @@ impl Shard {
     pub(super) fn fire_watches(&mut self, committed: &Arc<CommittedBatch>, step: usize) -> usize {
         let (zxid, count) = (self.applied, committed.step(step).changes.len());
         let admitted = self.delivery.admit_changes(count);
-        let notified = ChangeRange { zxid, step, range: 0..admitted }.for_each_event(committed, |event, _| self.notify_watchers(event));
+        let changes = ChangeRange { zxid, step, range: 0..admitted };
+        let notified = changes.for_each_event(committed, self, Shard::watches, |shard, event, _| shard.notify_watchers(event));
         if admitted < count {
             self.delivery.defer_changes(committed, ChangeRange { zxid, step, range: admitted..count });
         }

@@ -30,6 +30,8 @@ const SNAPSHOT_STALL_MS: u64 = 60_000;
 const SNAPSHOT_BYTES_PER_MS_MIN: u64 = 100;
 /// Maximum number of nodes visited for one snapshot message.
 const SNAPSHOT_NODES_MAX: u64 = 1000;
+/// Enough for most messages, which are then not copied while they grow.
+const MESSAGE_CAPACITY: usize = 32 << 10;
 /// Size of a change without its path and data.
 const CHANGE_BYTES: usize = 77;
 
@@ -175,6 +177,7 @@ impl Shard {
         let (room, acl_cache) = (room.min(consumer.credit_bytes as usize), AclResultCache::default());
         let may_read = |acl: &[Acl]| acl_cache.permits(&self.config.auth, acl, perm::READ, &conn.ids);
         let message = &mut self.readers.scratch;
+        message.reserve(MESSAGE_CAPACITY);
         let (outcome, changes) = if consumer.snapshot.is_some() {
             (ScanOutcome::Paused, encode_snapshot(consumer, &may_read, room, message, work))
         } else {
@@ -245,10 +248,10 @@ fn seen_as(consumer: &Consumer, batch: &ChangeBatch, change: &RecordedChange, ac
         FeedChangeKind::AclChanged if access.could_read(batch, change.other_acl) => FeedChangeKind::Revoked,
         _ => return None,
     };
-    if !consumer.filter.selects(kind) || !access.can_list(changed, change, |path| path.len() == top.len()) {
+    if !consumer.filter.selects(kind) {
         return None;
     }
-    let is_readable = kind != FeedChangeKind::Revoked && access.can_read(changed, change);
+    let is_readable = access.can_read(changed, change, |path| path.len() == top.len())? && kind != FeedChangeKind::Revoked;
     (is_readable || matches!(kind, FeedChangeKind::Deleted | FeedChangeKind::Revoked)).then_some((kind, is_readable))
 }
 

@@ -7,7 +7,7 @@ use super::Shard;
 use super::actions::EVENT_FLUSHES_PER_ITERATION;
 use super::conn::ClientConn;
 use crate::conn_id::ConnId;
-use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub};
+use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub, is_mark};
 use crate::handoff::committed::CommittedBatch;
 use falconer_wire::limits::TURN_WORK_MAX;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -157,6 +157,9 @@ impl Shard {
             if self.replays_watches() {
                 self.replays.on_batch(changes, &self.sessions);
             }
+        } else if self.history.hub().is_recording() && batch.txns().any(is_mark) {
+            // The mark that starts the recording is not recorded itself.
+            self.consumers.marks.on_mark(self.now_ms);
         }
     }
 

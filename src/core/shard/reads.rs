@@ -256,7 +256,7 @@ impl<'a> ReadContext<'a> {
     }
 
     fn exists(&mut self, keeper: &KeeperProfile, path: &str, watch: bool, out: &mut Vec<u8>) -> ReadResult {
-        if path.contains('\0') {
+        if memchr::memchr(0, path.as_bytes()).is_some() {
             return Err(Code::BAD_ARGUMENTS);
         }
         let found = match self.readable(path) {
@@ -308,8 +308,8 @@ impl<'a> ReadContext<'a> {
         if self.listed.matches(path, stat.pzxid) {
             out.extend_from_slice(&self.listed.names);
         } else {
-            self.add_work(u64::from(node.num_children()) * cost::NAME);
-            jute::write_i32(out, node.num_children() as i32);
+            self.add_work(stat.num_children as u64 * cost::NAME);
+            jute::write_i32(out, stat.num_children);
             let bytes_max = self.work_max.saturating_sub(self.work(0)).min(self.bounds.list_bytes_max() as u64) as usize;
             node.encode_children(out, mark + bytes_max);
             self.check_size(out.len() - mark)?;

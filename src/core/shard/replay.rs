@@ -237,8 +237,7 @@ impl Shard {
                         from.by_ref().take_while(|(watched, _)| **watched == *at).any(|(_, watch)| covers(watch))
                     };
                     if fired.pop().is_some()
-                        && (kind == event::NODE_DELETED || access.can_read(path, change))
-                        && access.can_list(path, change, is_watched)
+                        && access.can_read(path, change, is_watched).is_some_and(|is_readable| is_readable || kind == event::NODE_DELETED)
                     {
                         frame.clear();
                         response::watch_event(frame, change.zxid, kind, path);

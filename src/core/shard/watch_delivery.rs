@@ -52,24 +52,34 @@ impl<'a> ChangeEvent<'a> {
 }
 
 impl ChangeRange {
-    /// Passes each event and its offset from the first event number to `notify`, and returns the sum of the results. `notify` returns the
-    /// approximate number of recipients, which is 0 only if none has a persistent watch.
+    /// Passes each event that may fire one of the `owner`'s `watches` to `notify`, with its offset from the first event number. Returns the
+    /// sum of the results. `notify` returns the approximate number of recipients, which is 0 only if none has a persistent watch.
     #[inline]
-    pub fn for_each_event(self, committed: &CommittedBatch, mut notify: impl FnMut(ChangeEvent<'_>, u64) -> usize) -> usize {
+    pub fn for_each_event<T>(
+        self,
+        committed: &CommittedBatch,
+        owner: &mut T,
+        watches: impl Fn(&T) -> &Watches,
+        notify: impl Fn(&mut T, ChangeEvent<'_>, u64) -> usize,
+    ) -> usize {
         // `consumed`: a parent whose watches this transaction has already consumed.
         let (mut notified, mut consumed, zxid) = (0, None, self.zxid);
         for (nth, change) in (0..).zip(&committed.step(self.step).changes[self.range]) {
+            let [on_node, on_parent] = watches(owner).filter().may_fire(committed.probes(change), || committed.path(change));
+            if !on_node && !on_parent {
+                continue;
+            }
             let (changed, offset) = (committed.path(change), nth * EVENTS_PER_CHANGE);
             let kind = match change.kind {
                 ChangeKind::Deleted if falconer_wire::mutant!(DeletionsUnwatched) => continue,
                 kind => kind.event(),
             };
-            notified += notify(ChangeEvent { kind, path: changed, acl: change.acl.as_ref(), zxid }, offset);
-            if kind != event::NODE_DATA_CHANGED
-                && let Some(path) = path::parent(changed).filter(|parent| consumed != Some(*parent))
-            {
-                let watchers =
-                    notify(ChangeEvent { kind: event::NODE_CHILDREN_CHANGED, path, acl: change.parent_acl.as_ref(), zxid }, offset + 1);
+            if on_node {
+                notified += notify(owner, ChangeEvent { kind, path: changed, acl: change.acl.as_ref(), zxid }, offset);
+            }
+            if on_parent && let Some(path) = path::parent(changed).filter(|parent| consumed != Some(*parent)) {
+                let event = ChangeEvent { kind: event::NODE_CHILDREN_CHANGED, path, acl: change.parent_acl.as_ref(), zxid };
+                let watchers = notify(owner, event, offset + 1);
                 (notified, consumed) = (notified + watchers, (watchers == 0).then_some(path));
             }
         }
@@ -156,12 +166,7 @@ impl WatchDelivery {
 
     /// Matches an event. If this iteration's budget covers all its watchers, leaves them for [`WatchDelivery::take_fired`]; otherwise, or
     /// if the event has a `number`, adds it to the backlog. Returns the number of recipients for [`ChangeRange::for_each_event`].
-    #[inline]
     pub fn dispatch(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
-        if self.watches.may_fire(event.kind, event.path) { self.dispatch_watched(event, number) } else { 0 }
-    }
-
-    fn dispatch_watched(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
         let search = if number.is_some() || self.work > self.work_max { WatchSearch::Bounded } else { WatchSearch::Complete };
         let audience = self.watches.audience(event.kind, event.path, search);
         self.work += audience.lookups * cost::LOOKUP;
@@ -194,7 +199,9 @@ impl WatchDelivery {
     /// Returns how many of a transaction's `count` changes the caller may dispatch now. It must defer the rest.
     pub fn admit_changes(&mut self, count: usize) -> usize {
         // Match twice as many as are added, so that the queue shrinks under any write load.
-        self.match_changes(2 * count);
+        if !self.unmatched.is_empty() {
+            self.match_changes(2 * count);
+        }
         // Enough for an ordinary multi, whose events raise the cost of its client's next write.
         if self.unmatched.is_empty() { count.min(1 + 5 * self.changes_per_iteration()) } else { 0 }
     }
@@ -215,7 +222,9 @@ impl WatchDelivery {
         {
             let (from, count) = (next.changes.range.start, next.changes.range.len().min(limit));
             let changes = ChangeRange { range: from..from + count, ..next.changes };
-            changes.for_each_event(&next.committed, |event, offset| self.dispatch(event, Some(next.first_event + offset)));
+            changes.for_each_event(&next.committed, self, Self::watches, |own, event, offset| {
+                own.dispatch(event, Some(next.first_event + offset))
+            });
             limit -= count;
             next.changes.range.start += count;
             next.first_event += count as u64 * EVENTS_PER_CHANGE;

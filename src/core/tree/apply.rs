@@ -386,6 +386,9 @@ impl<'t> TxnApplier<'_, '_, 't> {
 
     #[inline]
     pub(super) fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<NodeLocation> {
+        if !path.handle.is_none() {
+            return Ok(NodeLocation { handle: path.handle, key: path.key });
+        }
         self.state.locate(path, path.parent_number).or_else(|| self.state.find_unindexed(path.node.path)).ok_or(MISSING)
     }
 

@@ -103,6 +103,7 @@ impl PendingStats {
 }
 
 /// The item is 0 for quota stats nodes, which the server updates in place.
+#[inline(always)]
 pub(super) fn data_item(path: HashedPath<'_>, data: Option<&[u8]>) -> u128 {
     if quota::is_stats(path.path) {
         return 0;

@@ -23,6 +23,7 @@ use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject, shadow};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Objects of one size class share 64 KiB chunks.
@@ -30,6 +31,8 @@ const CHUNK_WORDS: usize = 1 << CHUNK_BITS;
 const CHUNK_BITS: u32 = 13;
 /// Size of the largest object stored in a chunk, including its header.
 const SMALL_WORDS: usize = 512;
+/// Payload of a page: the fixed-size block of the radix trees.
+pub(super) const PAGE_WORDS: usize = 32;
 /// Size of the slot that points to a large object.
 const LARGE_WORDS: usize = 3;
 /// Number of header bits that hold the object's length.
@@ -106,10 +109,22 @@ impl<'a> HeapRef<'a> {
         unsafe {
             let at = self.base.add(handle.0 as usize);
             match (*at & ((1 << LEN_BITS) - 1)) as usize {
-                0 => std::slice::from_raw_parts(*at.add(1) as *const u64, *at.add(2) as usize),
+                0 => {
+                    std::hint::cold_path();
+                    std::slice::from_raw_parts(*at.add(1) as *const u64, *at.add(2) as usize)
+                }
                 len => std::slice::from_raw_parts(at.add(1), len - 1),
             }
         }
+    }
+
+    /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read the header, which is often in another
+    /// cache line than the word that the caller needs.
+    #[inline(always)]
+    pub(super) fn page(self, handle: HeapHandle) -> &'a [u64; PAGE_WORDS] {
+        debug_assert_eq!(self.words(handle).len() + 1, stride(PAGE_WORDS + 1));
+        // SAFETY: as in `words`. By rule 3 the handle still refers to the page that it was allocated for.
+        unsafe { &*self.base.add(handle.0 as usize + 1).cast() }
     }
 
     /// Returns the version that created the object.
@@ -129,7 +144,7 @@ impl<'a> HeapRef<'a> {
     #[inline]
     pub(super) fn prefetch_rest(self, handle: HeapHandle, lines: usize) {
         let words = self.words(handle).len();
-        if words <= PREFETCHED_WORDS_MAX {
+        if ((lines - 1) * LINE_WORDS..=PREFETCHED_WORDS_MAX).contains(&words) {
             (lines..words / LINE_WORDS + 1).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
             self.prefetch_word(handle, words);
         }
@@ -206,7 +221,7 @@ pub(super) struct Heap {
     available: Vec<Vec<u32>>,
     /// Recently freed slots by stride, and their total size. Their chunks still count them as used. Most objects replace one of the same
     /// size, and these stacks pass a slot on without reading it.
-    recent: Vec<Vec<HeapHandle>>,
+    recent: Box<[Vec<HeapHandle>; SMALL_WORDS + 1]>,
     recent_words: usize,
     /// Empty chunks: `spare` ones still have memory, `released` ones have released it.
     spare: VecDeque<u32>,
@@ -216,6 +231,7 @@ pub(super) struct Heap {
     versions: VersionTracker<Arc<HeapRegion>, HeapHandle>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
     unreachable: Vec<HeapHandle>,
+    /// Includes `recent_words`.
     used_words: usize,
     /// Payload words of objects that are retired but not yet freed, and their number.
     garbage_words: usize,
@@ -227,6 +243,7 @@ pub(super) struct Heap {
 }
 
 /// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
+#[inline(always)]
 fn stride(words: usize) -> usize {
     match words {
         ..=32 => words.max(2),
@@ -245,7 +262,7 @@ impl Heap {
             region: Arc::new(HeapRegion::reserve()),
             chunks: vec![none],
             available: vec![Vec::new(); SMALL_WORDS + 1],
-            recent: vec![Vec::new(); SMALL_WORDS + 1],
+            recent: Box::new([const { Vec::new() }; SMALL_WORDS + 1]),
             recent_words: 0,
             spare: VecDeque::new(),
             released: Vec::new(),
@@ -273,7 +290,7 @@ impl Heap {
 
     /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
-        self.used_words * 8
+        (self.used_words - self.recent_words) * 8
     }
 
     /// Returns the size of the objects that only older versions reach, with their headers.
@@ -310,8 +327,9 @@ impl Heap {
     }
 
     /// Borrows two distinct objects, one for reading and one for writing.
+    #[inline(always)]
     pub(super) fn pair(&mut self, from: HeapHandle, to: HeapHandle) -> (&[u64], &mut [u64]) {
-        assert_ne!(from, to, "the objects must be distinct");
+        assert!(from != to, "the objects must be distinct");
         let from: *const [u64] = self.mem().words(from);
         // SAFETY: distinct objects do not overlap, and both borrows are tied to that of the `Heap`.
         (unsafe { &*from }, self.words_mut(to))
@@ -332,8 +350,9 @@ impl Heap {
         let handle = match recent.pop() {
             Some(handle) => {
                 let ahead = recent.get(recent.len().wrapping_sub(REUSED_AHEAD)).copied().unwrap_or(handle);
-                self.mem().prefetch_for_write(ahead, (stride / LINE_WORDS + 2).min(8));
-                (self.recent_words, self.used_words) = (self.recent_words - stride, self.used_words + stride);
+                // Five addresses that span the slot need no branch on its size.
+                (0..5).for_each(|part| self.mem().prefetch_for_write(HeapHandle(ahead.0 + (part * (stride / 4)) as u64), 1));
+                self.recent_words -= stride;
                 handle
             }
             None => self.take(stride, false),
@@ -356,7 +375,7 @@ impl Heap {
     }
 
     /// Like [`Heap::alloc`], for an object that holds `bytes` at byte `offset`. A large object is then written only once.
-    #[inline]
+    #[inline(always)]
     pub(super) fn alloc_holding(&mut self, words: usize, offset: usize, bytes: &[u8]) -> HeapHandle {
         if words >= SMALL_WORDS {
             return self.add_large(LargeObject::new(words, offset, bytes));
@@ -447,35 +466,72 @@ impl Heap {
         self.mem().created_in(handle) == self.building
     }
 
-    /// Copy-on-write: returns a mutable object with the same contents and a capacity of at least `words`. If that requires a copy, the
-    /// original is retired.
-    #[inline]
-    pub(super) fn make_mut(&mut self, handle: HeapHandle, words: usize) -> HeapHandle {
-        if self.is_new(handle) && (words == 0 || self.mem().words(handle).len() >= words) { handle } else { self.copy(handle, words) }
+    /// Copy-on-write: returns a mutable object with the same contents. If that requires a copy, the original is retired.
+    #[inline(always)]
+    pub(super) fn make_mut(&mut self, handle: HeapHandle) -> HeapHandle {
+        if self.is_new(handle) { handle } else { self.copy(handle) }
     }
 
     /// Kept out of line so that [`Heap::make_mut`] is small enough to inline.
     #[inline(never)]
-    fn copy(&mut self, handle: HeapHandle, words: usize) -> HeapHandle {
+    fn copy(&mut self, handle: HeapHandle) -> HeapHandle {
         let len = self.mem().words(handle).len();
-        let new = if words <= len && len < SMALL_WORDS { self.alloc_slot(len + 1) } else { self.alloc(words.max(len)) };
+        if len >= SMALL_WORDS {
+            std::hint::cold_path();
+            return self.splice(handle, 8 * len, 0..0, 0, len);
+        }
+        let (from, new) = (self.mem().words(handle).as_ptr(), self.alloc_slot(len + 1));
+        self.retire_published(handle, len);
+        // SAFETY: both payloads have `len` words. The new slot is unreachable, and the old one is not freed before the next version.
+        unsafe { self.at(new).add(1).copy_from_nonoverlapping(from, len) };
+        new
+    }
+
+    /// Like [`Heap::make_mut`], for an object that has `used` bytes in use. Replaces the bytes in `gap` with `len` arbitrary ones, and
+    /// resizes the object to about `words`.
+    #[inline(always)]
+    pub(super) fn splice(&mut self, handle: HeapHandle, used: usize, gap: Range<usize>, len: usize, words: usize) -> HeapHandle {
+        if self.is_new(handle) && (words..=2 * words).contains(&self.mem().words(handle).len()) {
+            bytes_mut(self.words_mut(handle)).copy_within(gap.end..used, gap.start + len);
+            return handle;
+        }
+        let new = self.alloc(words);
         let (from, to) = self.pair(handle, new);
-        to[..len].copy_from_slice(from);
+        let (from, to) = (&bytes(from)[..used], bytes_mut(to));
+        to[..gap.start].copy_from_slice(&from[..gap.start]);
+        to[gap.start + len..][..used - gap.end].copy_from_slice(&from[gap.end..]);
         self.retire(handle);
         new
+    }
+
+    /// Like [`Heap::words_mut`], for a [page](HeapRef::page).
+    #[inline(always)]
+    pub(super) fn page_mut(&mut self, handle: HeapHandle) -> &mut [u64; PAGE_WORDS] {
+        let header = self.building << LEN_BITS | stride(PAGE_WORDS + 1) as u64;
+        // SAFETY: the header shows that the object is a page of the version being built. See `words_mut`.
+        unsafe {
+            assert!(*self.at(handle) == header, "a published object is immutable");
+            &mut *self.at(handle).add(1).cast()
+        }
     }
 
     /// Retires an object that the version being built no longer reaches.
     #[inline(always)]
     pub(super) fn retire(&mut self, handle: HeapHandle) {
-        if self.is_new(handle) {
-            if self.keep_for_reuse(handle).is_none() {
-                self.free(handle);
-            }
-            return;
-        }
-        self.garbage_words += self.mem().words(handle).len();
+        if self.is_new(handle) { self.discard(handle) } else { self.retire_published(handle, self.mem().words(handle).len()) }
+    }
+
+    #[inline(always)]
+    fn retire_published(&mut self, handle: HeapHandle, words: usize) {
+        self.garbage_words += words;
         self.versions.retire(handle);
+    }
+
+    #[inline(never)]
+    fn discard(&mut self, handle: HeapHandle) {
+        if self.keep_for_reuse(handle).is_none() {
+            self.free(handle);
+        }
     }
 
     /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the length of its payload.
@@ -491,14 +547,14 @@ impl Heap {
             unsafe { *self.at(handle) = EMPTY };
         }
         self.recent[stride].push(handle);
-        (self.recent_words, self.used_words) = (self.recent_words + stride, self.used_words - stride);
+        self.recent_words += stride;
         Some(stride - 1)
     }
 
     /// Returns the recently freed slots to their chunks.
     pub(super) fn free_recent(&mut self) {
         if self.recent_words > 0 {
-            self.used_words += std::mem::take(&mut self.recent_words);
+            self.recent_words = 0;
             for stride in 0..self.recent.len() {
                 std::mem::take(&mut self.recent[stride]).into_iter().for_each(|handle| self.free(handle));
             }
@@ -576,17 +632,17 @@ impl Heap {
         let mem = HeapRef { base: self.region.base, life: PhantomData };
         self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
         self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
-        while let Some(handle) = self.unreachable.pop() {
-            if let Some(words) = self.keep_for_reuse(handle) {
-                self.garbage_words -= words;
-                continue;
-            }
-            if let Some(ahead) = self.unreachable.len().checked_sub(FREED_AHEAD) {
-                self.mem().prefetch_for_write(self.unreachable[ahead], 1);
-            }
-            self.garbage_words -= self.mem().words(handle).len();
-            self.free(handle);
+        let (mut unreachable, mut freed_words) = (std::mem::take(&mut self.unreachable), 0);
+        for (at, &handle) in unreachable.iter().enumerate() {
+            freed_words += self.keep_for_reuse(handle).unwrap_or_else(|| {
+                unreachable.get(at + FREED_AHEAD).into_iter().for_each(|ahead| mem.prefetch_for_write(*ahead, 1));
+                let words = mem.words(handle).len();
+                self.free(handle);
+                words
+            });
         }
+        unreachable.clear();
+        (self.unreachable, self.garbage_words) = (unreachable, self.garbage_words - freed_words);
         self.release_spare(SPARE_CHUNKS);
         reader
     }

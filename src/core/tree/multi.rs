@@ -130,10 +130,12 @@ impl<'t> MultiCheck<'_, 't> {
     }
 
     /// `parent` is the parent's number, or [`NONE`] if that is unknown.
+    #[inline(always)]
     fn node(&mut self, path: &ChangePath<'t>, parent: u32) -> &mut Option<NodeShape> {
         self.entry(path.node, |state| state.locate(path, parent).map(|found| NodeShape::at(state, found)))
     }
 
+    #[inline(always)]
     fn parent(&mut self, path: &ChangePath<'t>) -> ApplyResult<&mut NodeShape> {
         let look_up = |state: &TreeState| match state.recent_parent(path.parent) {
             Some((number, record)) => Some(NodeShape::of(number, record.parent, &record)),

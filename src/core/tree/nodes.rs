@@ -135,7 +135,12 @@ impl NodeStore {
 
     /// Prefetches the nodes for up to [`TOGETHER`] keys. Returns for each key the block that it probably has, or the null handle.
     pub(super) fn prefetch(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
-        self.index.prefetch(mem, keys)
+        self.index.prefetch::<false>(mem, keys)
+    }
+
+    /// Like [`NodeStore::prefetch`], for nodes that are about to change.
+    pub(super) fn prefetch_changed(&self, mem: HeapRef<'_>, keys: &[u64]) {
+        self.index.prefetch::<true>(mem, keys);
     }
 
     /// Prefetches the records of up to [`TOGETHER`] numbered nodes.
@@ -322,7 +327,7 @@ impl NodeStore {
 
     /// Creates a node. `siblings` is the parent's child list, to which the caller has added the name. The caller must also index the node,
     /// and add its `totals` to the parent's ancestors.
-    #[inline]
+    #[inline(always)]
     pub(super) fn create(&mut self, heap: &mut Heap, init: &NodeInit<'_>, siblings: HeapBTree<false>, totals: SubtreeTotals) -> HeapHandle {
         let &NodeInit { ref head, owner, name, data } = init;
         let node = NodeBlock::store(heap, head, name, data);
@@ -435,11 +440,11 @@ impl NodeStore {
     }
 
     /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
-    pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation) {
-        let number = NodeBlock::at(heap.mem(), location.handle).number();
-        if let Some(NodeExtra { mut children, .. }) = self.extra(heap.mem(), number) {
+    #[inline]
+    pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation, extra: Option<&NodeExtra>) {
+        if let Some(&NodeExtra { mut children, .. }) = extra {
             children.clear(heap);
-            self.extras.remove(heap, number);
+            self.extras.remove(heap, NodeBlock::at(heap.mem(), location.handle).number());
         }
         self.index.remove(heap, location.key, location.handle);
         heap.retire(location.handle);

@@ -15,9 +15,12 @@
 use super::heap::{Heap, HeapHandle, HeapRef, bytes, bytes_mut};
 use falconer_wire::jute;
 use smallvec::SmallVec;
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+use std::ops::Range;
 
-/// A block splits when its entries would exceed this size.
+/// A leaf splits when its entries would exceed this size. Inner blocks are larger, so that a few hundred names need only one.
 const BLOCK_BYTES: usize = 240;
+const INNER_BYTES: usize = 368;
 /// Cache lines that a full block touches.
 const BLOCK_LINES: usize = 5;
 /// A block with fewer entries never splits, which keeps the height logarithmic for keys of any length.
@@ -26,6 +29,7 @@ const SPLIT_ENTRIES_MIN: usize = 8;
 const LONG: u8 = 255;
 /// Bytes that a long key occupies in its block.
 const LONG_BYTES: usize = 1 + 4 + 8;
+const HEAD_BYTES: usize = 8;
 const OFFSET_BITS: u32 = 28;
 
 /// An ordered set, or a map if `VALUED`. It is stored as one word, the handle of its root block.
@@ -70,6 +74,7 @@ fn entry_bytes(key: &[u8], valued: bool) -> usize {
     (if key.len() < LONG as usize { 1 + key.len() } else { LONG_BYTES }) + if valued { 8 } else { 0 }
 }
 
+#[inline(always)]
 fn store_if_long(heap: &mut Heap, key: &[u8]) -> HeapHandle {
     if key.len() < LONG as usize {
         return HeapHandle::NONE;
@@ -79,6 +84,7 @@ fn store_if_long(heap: &mut Heap, key: &[u8]) -> HeapHandle {
     object
 }
 
+#[inline(always)]
 fn put(out: &mut [u8], key: &[u8], object: HeapHandle, value: Option<u64>) {
     let end = entry_bytes(key, false);
     if object.is_none() {
@@ -102,10 +108,10 @@ struct SearchKey<'k> {
 }
 
 /// By length, the bits of a [`SearchKey::prefix`] that belong to the key.
-const PREFIX_MASKS: [u128; 17] = {
-    let (mut masks, mut len) = ([0; 17], 1);
+static PREFIX_MASKS: [u128; 256] = {
+    let (mut masks, mut len) = ([0; 256], 1);
     while len < masks.len() {
-        masks[len] = u128::MAX << (128 - 8 * len);
+        masks[len] = u128::MAX << 128usize.saturating_sub(8 * len);
         len += 1;
     }
     masks
@@ -129,7 +135,7 @@ fn shortest_separator<'k>(last: &[u8], first: &'k [u8]) -> &'k [u8] {
 }
 
 impl<'a> BTreeBlock<'a> {
-    #[inline]
+    #[inline(always)]
     fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
         let words = mem.words(handle);
         let mask = (1 << OFFSET_BITS) - 1;
@@ -157,9 +163,14 @@ impl<'a> BTreeBlock<'a> {
     }
 
     /// Returns the offset of each entry.
+    #[inline(always)]
     fn starts(&self) -> impl Iterator<Item = usize> {
-        let first = (!self.entries.is_empty()).then_some(0);
-        std::iter::successors(first, |at| (*at < self.last).then(|| self.entry(*at).next))
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            let len = *self.entries.get(next)?;
+            let end = next + if len == LONG { LONG_BYTES } else { 1 + usize::from(len) } + if self.valued { 8 } else { 0 };
+            Some(std::mem::replace(&mut next, end))
+        })
     }
 
     /// Returns the separator key between this block and the next. For leaves it is the shortest possible.
@@ -168,50 +179,67 @@ impl<'a> BTreeBlock<'a> {
         if self.level > 0 { first } else { shortest_separator(last, first) }
     }
 
-    /// Returns whether the entry at `at` is less than `key`, or with `OR_EQUAL` not greater, and the offset after its key.
+    /// Compares the entry at `at` with `key`. Also returns the offset after the entry's key.
     #[inline(always)]
-    fn precedes<const OR_EQUAL: bool>(&self, at: usize, key: SearchKey<'_>) -> (bool, usize) {
-        if let Some(&[len, ref head @ ..]) = self.padded[at..].first_chunk::<17>()
+    fn compare(&self, at: usize, key: SearchKey<'_>) -> (Ordering, usize) {
+        if let Some(&[len, ref head @ ..]) = self.padded.get(at..at + 17).and_then(|bytes| bytes.first_chunk::<17>())
             && len != LONG
         {
-            let prefix = u128::from_be_bytes(*head) & PREFIX_MASKS[usize::from(len).min(16)];
-            if prefix != key.prefix {
-                return (prefix < key.prefix, at + 1 + usize::from(len));
+            let len = usize::from(len);
+            let prefix = u128::from_be_bytes(*head) & PREFIX_MASKS[len];
+            match () {
+                () if prefix < key.prefix => return (Less, at + 1 + len),
+                () if prefix > key.prefix => return (Greater, at + 1 + len),
+                () if len <= 16 => return (len.cmp(&key.bytes.len()), at + 1 + len),
+                () => {}
             }
         }
         let own = self.entry(at).key;
-        (if OR_EQUAL { own <= key.bytes } else { own < key.bytes }, at + entry_bytes(own, false))
+        (own.cmp(key.bytes), at + entry_bytes(own, false))
     }
 
-    /// Returns the offset of the first entry not less than `key`, or the end of the block.
+    /// Returns the offset of `key` in a leaf, or as an error the offset at which it belongs.
     #[inline(always)]
-    fn seek(&self, key: &[u8]) -> usize {
-        let (key, mut at) = (SearchKey::of(key), 0);
-        if self.entries.is_empty() || self.precedes::<false>(self.last, key).0 {
-            return self.entries.len();
+    fn seek(&self, key: SearchKey<'_>) -> Result<usize, usize> {
+        match self.compare(self.last, key).0 {
+            Less => return Err(self.entries.len()),
+            Equal => return Ok(self.last),
+            Greater => {}
         }
-        while at < self.last
-            && let (true, end) = self.precedes::<false>(at, key)
-        {
-            at = end + if self.valued { 8 } else { 0 };
+        let mut at = 0;
+        loop {
+            match self.compare(at, key) {
+                (Less, end) => at = end + if self.valued { 8 } else { 0 },
+                (Equal, _) => return Ok(at),
+                (Greater, _) => return Err(at),
+            }
         }
-        at
     }
 
-    /// Returns the offset of the entry of an inner block whose subtree covers `key`.
+    /// Returns the byte range of the entry of an inner block whose subtree covers `key`.
     #[inline(always)]
-    fn below(&self, key: &[u8]) -> usize {
-        let key = SearchKey::of(key);
-        if self.last == 0 || self.precedes::<true>(self.last, key).0 {
-            return self.last;
+    fn below(&self, key: SearchKey<'_>) -> Range<usize> {
+        if self.last == 0 || self.compare(self.last, key).0 != Greater {
+            return self.last..self.entries.len();
         }
-        let (mut at, mut next) = (0, self.entry(0).next);
-        while next < self.last
-            && let (true, end) = self.precedes::<true>(next, key)
-        {
-            (at, next) = (next, end + 8);
+        let mut entry = 0..8 + if self.entries[0] == LONG { LONG_BYTES } else { 1 + usize::from(self.entries[0]) };
+        while let (Less | Equal, end) = self.compare(entry.end, key) {
+            entry = entry.end..end + 8;
         }
-        at
+        entry
+    }
+
+    /// Returns the block that the entry which ends at `end` refers to.
+    #[inline(always)]
+    fn child(&self, end: usize) -> HeapHandle {
+        HeapHandle::of(u64::from_le_bytes(*self.entries[..end].last_chunk().expect("an inner entry ends with a handle")))
+    }
+
+    #[inline(always)]
+    fn has_room_for(&self, entry_bytes: usize) -> bool {
+        let bytes_max = if self.level > 0 { INNER_BYTES } else { BLOCK_BYTES };
+        self.entries.len() + entry_bytes <= bytes_max.max(SPLIT_ENTRIES_MIN * entry_bytes)
+            || self.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none()
     }
 
     /// Returns the split offset of a full block: the middle, or the end if keys are being appended in ascending order.
@@ -221,42 +249,52 @@ impl<'a> BTreeBlock<'a> {
         }
         self.starts().nth(self.starts().count().div_ceil(2)).expect("a full block has several entries")
     }
-
-    fn last_of(&self, range: std::ops::Range<usize>) -> usize {
-        let (mut at, mut last) = (range.start, range.start);
-        while at < range.end {
-            (last, at) = (at, self.entry(at).next);
-        }
-        last - range.start
-    }
 }
 
-/// The separator key and the new right sibling, if a block was split.
-type BTreeSplit = Option<(SmallVec<[u8; 64]>, HeapHandle)>;
-
-/// An entry being inserted.
-#[derive(Clone, Copy)]
-struct BTreeInsert<'k> {
-    key: &'k [u8],
-    value: Option<u64>,
-    /// True if the path so far follows the right edge of the tree.
-    rightmost: bool,
+/// An inner block on the way to a leaf, and the entry that leads on.
+struct BTreeStep {
+    block: HeapHandle,
+    entry: Range<usize>,
+    child: HeapHandle,
 }
+
+type BTreePath = SmallVec<[BTreeStep; 8]>;
 
 impl<const VALUED: bool> HeapBTree<VALUED> {
-    /// Returns the value of `key`. All values in a set are 0.
-    pub(super) fn get(self, mem: HeapRef<'_>, key: &[u8]) -> Option<u64> {
+    /// Returns the leaf that covers `key`, and passes the inner blocks to `visit`. The tree must not be empty.
+    #[inline(always)]
+    fn leaf<'a>(self, mem: HeapRef<'a>, key: SearchKey<'_>, mut visit: impl FnMut(BTreeStep)) -> (HeapHandle, BTreeBlock<'a>) {
         let mut handle = self.top;
-        while !handle.is_none() {
+        assert!(!handle.is_none(), "an empty tree has no keys");
+        loop {
             let block = BTreeBlock::read::<VALUED>(mem, handle);
             if block.level == 0 {
-                let at = block.seek(key);
-                let found = (at < block.entries.len()).then(|| block.entry(at));
-                return found.filter(|entry| entry.key == key).map(|entry| entry.value);
+                return (handle, block);
             }
-            handle = HeapHandle::of(block.entry(block.below(key)).value);
+            let entry = block.below(key);
+            let child = block.child(entry.end);
+            visit(BTreeStep { block: std::mem::replace(&mut handle, child), entry, child });
         }
-        None
+    }
+
+    /// Makes `child` the block at the end of `path`, and copies the published blocks above it.
+    #[inline(always)]
+    fn relink(&mut self, heap: &mut Heap, path: &[BTreeStep], mut child: HeapHandle) {
+        for step in path.iter().rev() {
+            if step.child == child {
+                return;
+            }
+            child = set_value(heap, step.block, step.entry.end, child.bits());
+        }
+        self.top = child;
+    }
+
+    /// Returns the value of `key`. All values in a set are 0.
+    #[inline]
+    pub(super) fn get(self, mem: HeapRef<'_>, key: &[u8]) -> Option<u64> {
+        let key = SearchKey::of(key);
+        let (_, leaf) = (!self.top.is_none()).then(|| self.leaf(mem, key, drop))?;
+        leaf.seek(key).ok().map(|at| leaf.entry(at).value)
     }
 
     /// Adds `key`, which must not be present.
@@ -266,91 +304,126 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 
     /// Adds `key`. Returns false and changes nothing if it is present.
     pub(super) fn try_insert(&mut self, heap: &mut Heap, key: &[u8], value: u64) -> bool {
-        let new = BTreeInsert { key, value: VALUED.then_some(value), rightmost: true };
+        let value = VALUED.then_some(value);
         if self.top.is_none() {
-            self.top = make(heap, 0, &[], 0);
+            self.top = make_single(heap, 0, key, value);
+            return true;
         }
-        let Some((top, right)) = insert::<VALUED>(heap, self.top, new) else { return false };
-        self.top = top;
-        if let Some((border, right)) = right {
-            let level = BTreeBlock::read::<VALUED>(heap.mem(), top).level + 1;
-            let upper = make(heap, level, &[], 0);
-            let upper = place::<VALUED>(heap, upper, 0, BTreeInsert { key: b"", value: Some(top.bits()), rightmost: true });
-            let len = BTreeBlock::read::<VALUED>(heap.mem(), upper).entries.len();
-            self.top = place::<VALUED>(heap, upper, len, BTreeInsert { key: &border, value: Some(right.bits()), rightmost: true });
-        }
+        let (wanted, mut path) = (SearchKey::of(key), BTreePath::new());
+        let (handle, leaf) = self.leaf(heap.mem(), wanted, |step| path.push(step));
+        let Err(at) = leaf.seek(wanted) else { return false };
+        self.add(heap, &path, (handle, at), key, value);
         true
+    }
+
+    /// Inserts an entry at offset `at` of the block at the end of `path`.
+    #[inline(always)]
+    fn add(&mut self, heap: &mut Heap, path: &[BTreeStep], (handle, at): (HeapHandle, usize), key: &[u8], value: Option<u64>) {
+        if !BTreeBlock::read::<VALUED>(heap.mem(), handle).has_room_for(entry_bytes(key, value.is_some())) {
+            return self.split(heap, path, (handle, at), key, value);
+        }
+        let handle = place::<VALUED>(heap, handle, at, key, value);
+        self.relink(heap, path, handle);
+    }
+
+    /// Like [`HeapBTree::add`], for a full block.
+    #[inline(never)]
+    fn split(&mut self, heap: &mut Heap, path: &[BTreeStep], (handle, at): (HeapHandle, usize), key: &[u8], value: Option<u64>) {
+        let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+        let is_rightmost = path.iter().all(|step| step.entry.start == BTreeBlock::read::<VALUED>(heap.mem(), step.block).last);
+        let (level, len, cut) = (block.level, block.entries.len(), block.split_offset(at, is_rightmost));
+        let (left, right) = if cut == len {
+            (handle, make_single(heap, level, key, value))
+        } else {
+            let (upper, last) = (SmallVec::<[u8; 512]>::from_slice(&block.entries[cut..]), block.last - cut);
+            let (left, right) = (cut_out::<VALUED>(heap, handle, cut..len), make(heap, level, &upper, last));
+            match at <= cut {
+                true => (place::<VALUED>(heap, left, at, key, value), right),
+                false => (left, place::<VALUED>(heap, right, at - cut, key, value)),
+            }
+        };
+        let [before, after] = [left, right].map(|half| BTreeBlock::read::<VALUED>(heap.mem(), half));
+        let separator = SmallVec::<[u8; 64]>::from_slice(before.separator(&after));
+        let (parent, above) = match path.split_last() {
+            Some((step, above)) => ((set_value(heap, step.block, step.entry.end, left.bits()), step.entry.end), above),
+            None => ((make_single(heap, level + 1, b"", Some(left.bits())), entry_bytes(b"", true)), path),
+        };
+        self.add(heap, above, parent, &separator, Some(right.bits()));
     }
 
     /// Returns whether `is` accepts any block on the path to `key`.
     pub(super) fn any_block_on_path(self, mem: HeapRef<'_>, key: &[u8], is: impl Fn(HeapHandle) -> bool) -> bool {
-        let mut handle = self.top;
-        while !handle.is_none() && !is(handle) {
-            let block = BTreeBlock::read::<VALUED>(mem, handle);
-            if block.level == 0 {
-                return false;
-            }
-            handle = HeapHandle::of(block.entry(block.below(key)).value);
-        }
-        !handle.is_none()
+        let mut is_above = false;
+        !self.top.is_none() && (is(self.leaf(mem, SearchKey::of(key), |step| is_above |= is(step.block)).0) || is_above)
     }
 
     /// Makes the blocks on the path to `key` mutable and returns the leaf.
     pub(super) fn make_path_mut(&mut self, heap: &mut Heap, key: &[u8]) -> HeapHandle {
-        self.top = heap.make_mut(self.top, 0);
-        let mut handle = self.top;
-        loop {
-            let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-            if block.level == 0 {
-                return handle;
-            }
-            let BTreeEntry { value: old, next, .. } = block.entry(block.below(key));
-            let child = heap.make_mut(HeapHandle::of(old), 0);
-            if child.bits() != old {
-                set_value(heap, handle, next, child.bits());
-            }
-            handle = child;
-        }
+        let mut path = BTreePath::new();
+        let leaf = heap.make_mut(self.leaf(heap.mem(), SearchKey::of(key), |step| path.push(step)).0);
+        self.relink(heap, &path, leaf);
+        leaf
     }
 
     /// Replaces the value of `key`, which must be present.
     pub(super) fn set(&mut self, heap: &mut Heap, key: &[u8], value: u64) {
         let handle = self.make_path_mut(heap, key);
-        let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-        let at = block.seek(key);
-        assert!(VALUED && at < block.entries.len() && block.entry(at).key == key, "cannot set the value of a missing key");
-        let next = block.entry(at).next;
-        set_value(heap, handle, next, value);
+        let leaf = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+        let at = leaf.seek(SearchKey::of(key)).ok().filter(|_| VALUED).expect("cannot set the value of a missing key");
+        set_value(heap, handle, leaf.entry(at).next, value);
     }
 
     /// Removes keys, which must be present. Adjacent keys given in ascending order share one descent.
+    #[inline]
     pub(super) fn remove(&mut self, heap: &mut Heap, keys: impl IntoIterator<Item: AsRef<[u8]>>) {
         let mut keys = keys.into_iter().peekable();
         while let Some(key) = keys.next() {
-            self.top = remove::<VALUED>(heap, self.top, key.as_ref(), &mut |next| keys.next_if(|key| key.as_ref() == next).is_some());
-        }
-        while !self.top.is_none() {
-            let block = BTreeBlock::read::<VALUED>(heap.mem(), self.top);
-            if block.level == 0 || block.last > 0 {
-                break;
+            let (key, mut path) = (SearchKey::of(key.as_ref()), BTreePath::new());
+            let (handle, leaf) = self.leaf(heap.mem(), key, |step| path.push(step));
+            let at = leaf.seek(key).expect("cannot remove a missing key");
+            let mut end = at + entry_bytes(key.bytes, VALUED);
+            let is_short = |at: usize| leaf.entries.get(at).is_some_and(|len| *len != LONG);
+            while keys.next_if(|key| is_short(end) && key.as_ref() == leaf.entry(end).key).is_some() {
+                end = leaf.entry(end).next;
             }
-            let only = HeapHandle::of(block.entry(0).value);
-            retire_block::<VALUED>(heap, self.top);
-            self.top = only;
+            self.remove_entries(heap, &path, handle, at..end);
+        }
+    }
+
+    /// Removes entries from the block at the end of `path`. Only the first may have a long key.
+    fn remove_entries(&mut self, heap: &mut Heap, path: &[BTreeStep], handle: HeapHandle, entries: Range<usize>) {
+        let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+        let (level, is_all) = (block.level, entries.len() == block.entries.len());
+        if block.entries[entries.start] == LONG {
+            heap.retire(block.entry(entries.start).object);
+        }
+        if is_all {
+            heap.retire(handle);
+            return match path.split_last() {
+                Some((step, above)) => self.remove_entries(heap, above, step.block, step.entry.clone()),
+                None => self.top = HeapHandle::NONE,
+            };
+        }
+        let handle = cut_out::<VALUED>(heap, handle, entries);
+        self.relink(heap, path, handle);
+        while level > 0
+            && let top @ BTreeBlock { level: 1.., last: 0, .. } = BTreeBlock::read::<VALUED>(heap.mem(), self.top)
+        {
+            retire_block::<VALUED>(heap, std::mem::replace(&mut self.top, top.child(top.entries.len())));
         }
     }
 
     /// Retires every block of the map.
     pub(super) fn clear(&mut self, heap: &mut Heap) {
-        let mut left: SmallVec<[HeapHandle; 4]> = Some(self.top).filter(|top| !top.is_none()).into_iter().collect();
-        while let Some(handle) = left.pop() {
-            let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-            if block.level > 0 {
-                left.extend(block.starts().map(|at| HeapHandle::of(block.entry(at).value)));
-            }
-            retire_block::<VALUED>(heap, handle);
+        let top = std::mem::take(&mut self.top);
+        if top.is_none() {
+            return;
         }
-        self.top = HeapHandle::NONE;
+        if let block @ BTreeBlock { level: 1.., .. } = BTreeBlock::read::<VALUED>(heap.mem(), top) {
+            let children: Vec<HeapHandle> = block.starts().map(|at| HeapHandle::of(block.entry(at).value)).collect();
+            children.into_iter().for_each(|top| HeapBTree::<VALUED> { top }.clear(heap));
+        }
+        retire_block::<VALUED>(heap, top);
     }
 
     /// Returns all entries in order.
@@ -363,13 +436,11 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     /// Returns the entries whose keys are greater than `key`, in order.
     pub(super) fn iter_after<'a>(self, mem: HeapRef<'a>, key: &[u8]) -> BTreeIter<'a, VALUED> {
         let mut iter = BTreeIter { mem, stack: SmallVec::new() };
-        iter.descend(self.top, |block| if block.level > 0 { block.below(key) } else { block.seek(key) });
-        if let Some((block, at)) = iter.stack.last_mut()
-            && *at < block.entries.len()
-            && block.entry(*at).key == key
-        {
-            *at = block.entry(*at).next;
-        }
+        let key = SearchKey::of(key);
+        iter.descend(self.top, |block| match block.level {
+            0 => block.seek(key).map_or_else(|at| at, |at| block.entry(at).next),
+            _ => block.below(key).start,
+        });
         iter
     }
 }
@@ -377,16 +448,19 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
 impl HeapBTree<false> {
     /// Prefetches the blocks on the path to a key in each of several non-empty sets, in lockstep so that the cache misses overlap.
     pub(super) fn prefetch(mem: HeapRef<'_>, mut searches: &mut [(HeapBTree<false>, &[u8])]) {
-        searches.iter().for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES));
+        searches.iter().for_each(|(set, _)| mem.prefetch(set.top, BLOCK_LINES + 1));
         while !searches.is_empty() {
             let mut left = 0;
             for at in 0..searches.len() {
                 let (set, key) = searches[at];
                 let block = BTreeBlock::read::<false>(mem, set.top);
                 if block.level > 0 {
-                    let top = HeapHandle::of(block.entry(block.below(key)).value);
+                    let top = block.child(block.below(SearchKey::of(key)).end);
                     // Leaves with long names exceed the usual size.
-                    mem.prefetch(top, if key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES { BLOCK_LINES + 3 } else { BLOCK_LINES });
+                    match key.len() * SPLIT_ENTRIES_MIN > BLOCK_BYTES {
+                        true => mem.prefetch(top, BLOCK_LINES + 2),
+                        false => mem.prefetch(top, BLOCK_LINES),
+                    }
                     searches[left] = (HeapBTree { top }, key);
                     left += usize::from(block.level > 1);
                 }
@@ -397,26 +471,23 @@ impl HeapBTree<false> {
 
     /// Appends the keys of a non-empty set as jute strings. Stops early, and returns false, once `out` is longer than `len_max`.
     pub(super) fn encode_keys(self, mem: HeapRef<'_>, out: &mut Vec<u8>, len_max: usize) -> bool {
-        /// Short keys are copied with this fixed length, which needs no call.
-        const COPIED: usize = 24;
-        let (block, mut at) = (BTreeBlock::read::<false>(mem, self.top), 0);
+        let block = BTreeBlock::read::<false>(mem, self.top);
         if block.level > 0 {
-            let children = || block.starts().map(|at| HeapBTree::<false> { top: HeapHandle::of(block.entry(at).value) });
+            let children = || block.starts().skip(1).chain([block.entries.len()]).map(|end| HeapBTree::<false> { top: block.child(end) });
             children().for_each(|child| mem.prefetch(child.top, BLOCK_LINES));
             return children().all(|child| child.encode_keys(mem, out, len_max));
         }
-        // A non-empty key grows to at most 2.5 times its entry.
-        let (mut padded, mut strings, mut end) = ([0; 256 + COPIED], [0; 3 * BLOCK_BYTES + COPIED], 0);
-        if block.entries.len() <= BLOCK_BYTES {
-            padded[..block.entries.len()].copy_from_slice(block.entries);
-            while let len @ 1..=COPIED = usize::from(padded[at]) {
-                let string = strings[end..].first_chunk_mut::<{ 4 + COPIED }>().expect("the buffer has room for all keys");
-                string[..4].copy_from_slice(&(len as u32).to_be_bytes());
-                string[4..].copy_from_slice(&padded[at % 256 + 1..][..COPIED]);
-                (at, end) = (at + 1 + len, end + 4 + len);
-            }
-            out.extend_from_slice(&strings[..end]);
+        // Short keys are copied with a fixed length, which needs no call. A key's length byte becomes the last byte of its jute length.
+        let (mut rest, start) = (block.entries, out.len());
+        out.resize(start + rest.len() * 3 / 2, 0);
+        let mut room = &mut out[start..];
+        while let (Some(entry @ &[len @ ..24, ..]), Some(string)) = (rest.first_chunk::<24>(), room.first_chunk_mut::<27>()) {
+            string[..4].fill(0);
+            string[3..].copy_from_slice(entry);
+            (rest, room) = (&rest[1 + usize::from(len)..], &mut room[4 + usize::from(len)..]);
         }
+        let (mut at, unused) = (block.entries.len() - rest.len(), room.len());
+        out.truncate(out.len() - unused);
         while at < block.entries.len() && out.len() <= len_max {
             let BTreeEntry { key, next, .. } = block.entry(at);
             jute::write_buffer(out, Some(key));
@@ -511,121 +582,54 @@ fn make(heap: &mut Heap, level: u8, entries: &[u8], last: usize) -> HeapHandle {
     handle
 }
 
-/// Retires a block and its long keys.
-fn retire_block<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle) {
-    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let keys: Vec<HeapHandle> = block.starts().map(|at| block.entry(at).object).filter(|key| !key.is_none()).collect();
-    keys.into_iter().chain([handle]).for_each(|object| heap.retire(object));
-}
-
-/// Replaces the value that ends at offset `end`.
-fn set_value(heap: &mut Heap, block: HeapHandle, end: usize, value: u64) {
-    bytes_mut(&mut heap.words_mut(block)[1..])[end - 8..end].copy_from_slice(&value.to_le_bytes());
-}
-
-/// Returns `None` if the key is present.
-fn insert<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, new: BTreeInsert<'_>) -> Option<(HeapHandle, BTreeSplit)> {
-    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    if block.level == 0 {
-        let at = block.seek(new.key);
-        let is_present = at < block.entries.len() && block.entry(at).key == new.key;
-        return (!is_present).then(|| add::<VALUED>(heap, handle, at, new));
-    }
-    let at = block.below(new.key);
-    let (entry, rightmost) = (block.entry(at), new.rightmost && at == block.last);
-    let (next, old) = (entry.next, entry.value);
-    let (child, right) = insert::<VALUED>(heap, HeapHandle::of(old), BTreeInsert { rightmost, ..new })?;
-    let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
-    if child.bits() != old {
-        set_value(heap, handle, next, child.bits());
-    }
-    Some(match right {
-        None => (handle, None),
-        Some((border, right)) => add::<VALUED>(heap, handle, next, BTreeInsert { key: &border, value: Some(right.bits()), rightmost }),
-    })
-}
-
-/// Inserts an entry at offset `at`, splitting the block if it is full.
-fn add<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, new: BTreeInsert<'_>) -> (HeapHandle, BTreeSplit) {
-    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let len = block.entries.len();
-    if len + entry_bytes(new.key, new.value.is_some()) <= BLOCK_BYTES || block.starts().nth(SPLIT_ENTRIES_MIN - 1).is_none() {
-        return (place::<VALUED>(heap, handle, at, new), None);
-    }
-    let cut = block.split_offset(at, new.rightmost);
-    let (level, left_last, right_last) = (block.level, block.last_of(0..cut), block.last_of(cut..len));
-    let upper: SmallVec<[u8; 256]> = SmallVec::from_slice(&block.entries[cut..]);
-    let (mut left, mut right) = (handle, make(heap, level, &upper, right_last));
-    if cut < len {
-        left = heap.make_mut(handle, 0);
-        heap.words_mut(left)[0] = head(level, left_last, cut);
-    }
-    if at <= cut && cut < len {
-        left = place::<VALUED>(heap, left, at, new);
-    } else {
-        right = place::<VALUED>(heap, right, at - cut, new);
-    }
-    let border =
-        SmallVec::from_slice(BTreeBlock::read::<VALUED>(heap.mem(), left).separator(&BTreeBlock::read::<VALUED>(heap.mem(), right)));
-    (left, Some((border, right)))
-}
-
-/// Inserts an entry at offset `at` without splitting.
-fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, new: BTreeInsert<'_>) -> HeapHandle {
-    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let (len, size) = (block.entries.len(), entry_bytes(new.key, new.value.is_some()));
-    let last = if at == len { at } else { block.last + size };
-    let head = head(block.level, last, len + size);
-    let (handle, object) = (heap.make_mut(handle, block_words(len + size)), store_if_long(heap, new.key));
+/// Allocates a block with one entry.
+fn make_single(heap: &mut Heap, level: u8, key: &[u8], value: Option<u64>) -> HeapHandle {
+    let len = entry_bytes(key, value.is_some());
+    let (handle, object) = (heap.alloc(block_words(len)), store_if_long(heap, key));
     let words = heap.words_mut(handle);
-    words[0] = head;
-    let entries = bytes_mut(&mut words[1..]);
-    entries.copy_within(at..len, at + size);
-    put(&mut entries[at..], new.key, object, new.value);
+    words[0] = head(level, 0, len);
+    put(bytes_mut(&mut words[1..]), key, object, value);
     handle
 }
 
-/// Removes `key` from the subtree at `handle`, and the short keys that follow it in its leaf while `removes_next` accepts them. Returns the
-/// subtree's new root, or the null handle if it is empty.
-fn remove<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, key: &[u8], removes_next: &mut dyn FnMut(&[u8]) -> bool) -> HeapHandle {
+/// Retires a block and its long keys.
+fn retire_block<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle) {
     let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let at = if block.level > 0 { block.below(key) } else { block.seek(key) };
-    assert!(at < block.entries.len() && (block.level > 0 || block.entry(at).key == key), "cannot remove a missing key");
-    let BTreeEntry { value: old, mut next, object, .. } = block.entry(at);
-    while block.level == 0 && block.entries.get(next).is_some_and(|len| *len != LONG) && removes_next(block.entry(next).key) {
-        next = block.entry(next).next;
-    }
-    if block.level > 0 {
-        let child = remove::<VALUED>(heap, HeapHandle::of(old), key, removes_next);
-        if !child.is_none() {
-            let handle = if child.bits() == old { handle } else { heap.make_mut(handle, 0) };
-            if child.bits() != old {
-                set_value(heap, handle, next, child.bits());
-            }
-            return handle;
-        }
-    }
-    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
-    let len = block.entries.len();
-    if next - at == len {
-        retire_block::<VALUED>(heap, handle);
-        return HeapHandle::NONE;
-    }
-    let last = if next == len { block.last_of(0..at) } else { block.last - (next - at) };
-    let (level, kept) = (block.level, len - (next - at));
-    if !object.is_none() {
-        heap.retire(object);
-    }
-    let handle = heap.make_mut(handle, 0);
-    let words = heap.words_mut(handle);
-    words[0] = head(level, last, kept);
-    bytes_mut(&mut words[1..]).copy_within(next..len, at);
-    if words.len() <= 2 * block_words(kept) {
-        return handle;
-    }
-    let entries: SmallVec<[u8; 256]> = SmallVec::from_slice(&bytes(&words[1..])[..kept]);
+    let keys: Vec<HeapHandle> = block.starts().filter(|at| block.entries[*at] == LONG).map(|at| block.entry(at).object).collect();
+    keys.into_iter().for_each(|object| heap.retire(object));
     heap.retire(handle);
-    make(heap, level, &entries, last)
+}
+
+/// Replaces the value that ends at offset `end`. Like the next two functions, returns the block, which may have moved.
+#[inline(always)]
+fn set_value(heap: &mut Heap, handle: HeapHandle, end: usize, value: u64) -> HeapHandle {
+    let handle = heap.make_mut(handle);
+    bytes_mut(heap.words_mut(handle))[HEAD_BYTES + end - 8..][..8].copy_from_slice(&value.to_le_bytes());
+    handle
+}
+
+/// Inserts an entry at offset `at` without splitting.
+fn place<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, at: usize, key: &[u8], value: Option<u64>) -> HeapHandle {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+    let (len, size, start) = (block.entries.len(), entry_bytes(key, value.is_some()), HEAD_BYTES + at);
+    let head = head(block.level, if at == len { at } else { block.last + size }, len + size);
+    let (handle, object) = (heap.splice(handle, HEAD_BYTES + len, start..start, size, block_words(len + size)), store_if_long(heap, key));
+    let words = heap.words_mut(handle);
+    words[0] = head;
+    put(&mut bytes_mut(words)[start..], key, object, value);
+    handle
+}
+
+/// Removes some, but not all, of a block's entries. Does not retire their long keys.
+#[inline(always)]
+fn cut_out<const VALUED: bool>(heap: &mut Heap, handle: HeapHandle, gap: Range<usize>) -> HeapHandle {
+    let block = BTreeBlock::read::<VALUED>(heap.mem(), handle);
+    let (len, kept) = (block.entries.len(), block.entries.len() - gap.len());
+    let last = if gap.end == len { block.starts().take_while(|at| *at < gap.start).last().unwrap_or(0) } else { block.last - gap.len() };
+    let head = head(block.level, last, kept);
+    let handle = heap.splice(handle, HEAD_BYTES + len, HEAD_BYTES + gap.start..HEAD_BYTES + gap.end, 0, block_words(kept));
+    heap.words_mut(handle)[0] = head;
+    handle
 }
 
 #[cfg(test)]

@@ -151,7 +151,7 @@ impl TreeState {
             }
         }
         nodes.prefetch_records(mem, &numbers[..parents]);
-        nodes.prefetch(mem, &keys[..paths.len()]);
+        nodes.prefetch_changed(mem, &keys[..paths.len()]);
         let mut lists = 0;
         for (at, number) in numbers[..parents].iter().enumerate() {
             let record = nodes.record(mem, *number);

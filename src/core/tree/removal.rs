@@ -4,16 +4,17 @@
 //! quotas are updated once for many nodes. The order of deletion depends only on the paths, never on memory layout, so every server fires
 //! events in the same order.
 
-use super::ChangePath;
 use super::apply::{ApplyResult, ChangeKind, NodeChange, TxnApplier};
 use super::block::NONE;
-use super::nodes::{NodeLocation, ROOT};
+use super::nodes::{NodeExtra, NodeLocation, ROOT};
 use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::quota::{self, PendingQuotaUsage};
 use super::session::OwnedEphemeral;
 use super::totals::SubtreeTotals;
 use super::trie::TOGETHER;
+use super::{AclId, ChangePath, TreeState};
+use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
@@ -51,11 +52,13 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     /// Removes a node without children.
     pub(super) fn node(&mut self, path: &ChangePath<'t>) -> ApplyResult<()> {
         let (location, parent) = self.find(path)?;
-        if self.step.state.node(location.handle).num_children() > 0 {
+        let state = &*self.step.state;
+        let (extra, parent_acl) = (state.node(location.handle).extra(), state.numbered(parent).acl_id());
+        if extra.is_some_and(|extra| extra.count > 0) {
             return Err("node has children");
         }
-        let gone = self.remove_node(path.node.hash, Cow::Borrowed(path.node.path), location);
-        self.unlink_siblings(parent, path.parent, 1, gone);
+        let gone = self.remove_found(path.node.hash, Cow::Borrowed(path.node.path), (location, extra.as_ref()), parent_acl);
+        self.step.state.unlink(parent, path.parent, std::iter::once(path.name()), gone, self.step.zxid);
         self.finish();
         Ok(())
     }
@@ -70,7 +73,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         while let Some((target, location)) = self.next() {
             let node = self.step.state.node(location.handle);
             if target.progress == DeleteProgress::ChildrenQueued || node.num_children() == 0 {
-                gone = gone.plus(self.remove_node(path::hash(&target.path), Cow::Owned(target.path), location));
+                gone = gone.plus(self.remove_node(target.path, location));
                 continue;
             }
             let (from, parent) = (self.pending.len(), node.node().number());
@@ -98,7 +101,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         let (mut siblings, mut gone) = (0, SubtreeTotals::default());
         while let Some((PendingDelete { path, parent, .. }, location)) = self.next() {
             let above = path::parent(&path).filter(|_| self.pending.last().is_none_or(|next| next.parent != parent)).map(str::to_owned);
-            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(path::hash(&path), Cow::Owned(path), location)));
+            (siblings, gone) = (siblings + 1, gone.plus(self.remove_node(path, location)));
             if let Some(above) = above {
                 self.unlink_siblings(parent, HashedPath::of(&above), std::mem::take(&mut siblings), std::mem::take(&mut gone));
             }
@@ -107,6 +110,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Returns the location and parent number of a node that a transaction deletes.
+    #[inline(always)]
     fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<(NodeLocation, u32)> {
         if path::is_special(path.node.path) {
             return Err("system node cannot be deleted");
@@ -139,23 +143,36 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     }
 
     /// Removes a node that has no children left, without unlinking it from its parent.
-    fn remove_node(&mut self, hash: u64, path: Cow<'t, str>, location: NodeLocation) -> SubtreeTotals {
-        let state = &mut *self.step.state;
+    fn remove_node(&mut self, path: String, location: NodeLocation) -> SubtreeTotals {
+        let node = self.step.state.node(location.handle);
+        let (extra, parent_acl) = (node.extra(), self.step.state.numbered(node.node().parent()).acl_id());
+        self.remove_found(path::hash(&path), Cow::Owned(path), (location, extra.as_ref()), parent_acl)
+    }
+
+    #[inline(always)]
+    fn remove_found(
+        &mut self,
+        hash: u64,
+        path: Cow<'t, str>,
+        node: (NodeLocation, Option<&NodeExtra>),
+        parent_acl: AclId,
+    ) -> SubtreeTotals {
+        let (state, (location, extra)) = (&mut *self.step.state, node);
         let (hashed, node) = (HashedPath { path: &path, hash }, state.node(location.handle));
-        let (acl, parent_acl) = (node.acl_id(), state.numbered(node.node().parent()).acl_id());
-        let (number, gone) = (node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
-        if let NodeOwner::Session(session) = NodeOwner::of(node.owner()) {
+        let (acl, number, gone) = (node.acl_id(), node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
+        if let Some(NodeOwner::Session(session)) = extra.map(|extra| NodeOwner::of(extra.owner)) {
             state.view.root.ephemeral_count -= 1;
             if !self.ends_session {
                 self.owned.push(OwnedEphemeral { session, number, weight: gone.weight });
             }
         } else if number != NONE {
             state.release_totals_of(number);
+            state.close_parent(number);
         }
-        state.before_stat_change(location.handle, hashed);
+        state.remove_stat(location.handle, extra, hash);
         state.undigest_data(location, hashed);
         let (heap, root) = state.parts();
-        root.nodes.remove(heap, location);
+        root.nodes.remove(heap, location, extra);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
         state.acls.drop_ref(acl);
         state.view.quotas.node_deleted(&path);
@@ -168,15 +185,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     fn unlink_siblings(&mut self, parent: u32, above: HashedPath<'_>, siblings: usize, gone: SubtreeTotals) {
         let TxnApplier { state, out, zxid, .. } = self.step;
         let siblings = &out.changes[out.changes.len() - siblings..];
-        let (record, name_at) = (state.root.nodes.record(state.heap.mem(), parent), if parent == ROOT { 1 } else { above.path.len() + 1 });
-        state.open_parent(parent, &record, above);
-        let (heap, root) = state.parts();
-        root.nodes.unlink_children(heap, (parent, &record), siblings.iter().map(|sibling| &sibling.path[name_at..]), gone, *zxid);
-        if parent != ROOT {
-            state.add_to_totals(record.parent, gone.negated(), above.path);
-        }
+        let name_at = if parent == ROOT { 1 } else { above.path.len() + 1 };
+        state.unlink(parent, above, siblings.iter().map(|sibling| &sibling.path[name_at..]), gone, *zxid);
     }
 
+    #[inline(always)]
     fn finish(&mut self) {
         self.step.state.count_now(&mut self.uncounted);
         if !self.owned.is_empty() {
@@ -185,6 +198,26 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         }
         if !self.step.want.paths {
             self.step.out.changes.clear();
+        }
+    }
+}
+
+impl TreeState {
+    #[inline(always)]
+    fn unlink<'n>(
+        &mut self,
+        parent: u32,
+        path: HashedPath<'_>,
+        names: impl ExactSizeIterator<Item = &'n str>,
+        gone: SubtreeTotals,
+        zxid: Zxid,
+    ) {
+        let record = self.root.nodes.record(self.heap.mem(), parent);
+        self.open_parent(parent, &record, path);
+        let (heap, root) = self.parts();
+        root.nodes.unlink_children(heap, (parent, &record), names, gone, zxid);
+        if parent != ROOT {
+            self.add_to_totals(record.parent, gone.negated(), path.path);
         }
     }
 }

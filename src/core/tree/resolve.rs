@@ -1,6 +1,7 @@
 //! Splits and hashes the path of a change once, for prefetching, for the check of its multi and for applying it.
 
 use super::block::NONE;
+use super::heap::HeapHandle;
 use super::nodes::NodeExtra;
 use super::path::{self, HashedPath};
 use super::{NodeRef, TreeState, TreeView};
@@ -19,11 +20,13 @@ pub(crate) struct ChangePath<'t> {
     pub(super) parent: HashedPath<'t>,
     /// The parent's number, once the path is verified. Otherwise [`NONE`].
     pub(super) parent_number: u32,
+    /// The node's block, if it was looked up and nothing has changed since.
+    pub(super) handle: HeapHandle,
 }
 
 impl<'t> ChangePath<'t> {
     pub(super) const EMPTY: ChangePath<'static> =
-        ChangePath { node: HashedPath::EMPTY, key: 0, parent: HashedPath::EMPTY, parent_number: NONE };
+        ChangePath { node: HashedPath::EMPTY, key: 0, parent: HashedPath::EMPTY, parent_number: NONE, handle: HeapHandle::NONE };
 
     /// For a change of the node alone.
     #[inline]
@@ -43,12 +46,18 @@ impl<'t> ChangePath<'t> {
         ChangePath { parent: parent.map_or(HashedPath::EMPTY, HashedPath::of), ..ChangePath::of_node(view, path) }
     }
 
+    /// Returns the [`path::hash`] of the node and, for a create or delete, of its parent, if this was made from the very same string.
+    #[inline]
+    pub(crate) fn hashes_of(&self, path: &str) -> Option<(u64, u64)> {
+        std::ptr::eq(self.node.path, path).then_some((self.node.hash, self.parent.hash))
+    }
+
     #[inline]
     pub(super) fn has_parent(&self) -> bool {
         !self.parent.path.is_empty()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn name(&self) -> &'t str {
         match self.parent.path.len() {
             0 | 1 => path::name(self.node.path),
@@ -80,12 +89,11 @@ impl ParentNumbers {
 }
 
 impl TreeState {
-    /// Returns the node of the change that is applied next, which then need not verify its path again.
+    /// Returns the node of the change that is applied next, which then needs no lookup.
     #[inline]
     pub(crate) fn find_changed(&self, path: &mut ChangePath<'_>) -> Option<NodeRef<'_>> {
-        let node = self.node(self.locate(path, NONE)?.handle);
-        path.parent_number = node.node().parent();
-        Some(node)
+        path.handle = self.locate(path, NONE)?.handle;
+        Some(self.node(path.handle))
     }
 
     /// Returns the number and the record of the node at this path, if it has recently been a parent.

@@ -1,17 +1,15 @@
 //! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It assigns the numbers and reuses freed ones
 //! first.
 
-use super::heap::{Heap, HeapHandle, HeapRef};
+use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
 use super::trie::TOGETHER;
 
 /// Words of one record.
 pub(super) const RECORD_WORDS: usize = 8;
-const LEAF_BITS: u32 = 2;
-const LEAF_WORDS: usize = RECORD_WORDS << LEAF_BITS;
+const LEAF_BITS: u32 = (PAGE_WORDS / RECORD_WORDS).ilog2();
 /// Cache lines occupied by a leaf and its header.
 const LEAF_LINES: usize = 5;
-const WAY_BITS: u32 = 5;
-const INNER_WORDS: usize = 1 << WAY_BITS;
+const WAY_BITS: u32 = PAGE_WORDS.ilog2();
 
 /// The root of the table. A copy taken when a version is published is a snapshot of that version.
 #[derive(Clone, Copy)]
@@ -27,7 +25,7 @@ pub(super) struct RecordTable {
 
 impl RecordTable {
     pub(super) fn new(heap: &mut Heap) -> RecordTable {
-        RecordTable { root: heap.alloc_zeroed(LEAF_WORDS), height: 0, next: 0, free: u32::MAX }
+        RecordTable { root: heap.alloc_zeroed(PAGE_WORDS), height: 0, next: 0, free: u32::MAX }
     }
 
     #[inline]
@@ -35,9 +33,9 @@ impl RecordTable {
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
-            at = HeapHandle::of(mem.words(at)[child_index(number, shift)]);
+            at = HeapHandle::of(mem.page(at)[child_index(number, shift)]);
         }
-        &mem.words(at)[leaf_range(number)]
+        &mem.page(at)[leaf_range(number)]
     }
 
     /// Prefetches the leaves of up to [`TOGETHER`] records. All paths descend in lockstep, so their cache misses overlap.
@@ -46,7 +44,7 @@ impl RecordTable {
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
             for (block, number) in blocks.iter_mut().zip(numbers) {
-                *block = HeapHandle::of(mem.words(*block)[child_index(*number, shift)]);
+                *block = HeapHandle::of(mem.page(*block)[child_index(*number, shift)]);
                 if shift == LEAF_BITS {
                     mem.prefetch(*block, LEAF_LINES);
                 }
@@ -62,28 +60,28 @@ impl RecordTable {
                 return false;
             }
             shift -= WAY_BITS;
-            at = HeapHandle::of(mem.words(at)[child_index(number, shift)]);
+            at = HeapHandle::of(mem.page(at)[child_index(number, shift)]);
         }
         true
     }
 
     /// Returns the record for writing, copying the published blocks on its path.
     pub(super) fn get_mut<'h>(&mut self, heap: &'h mut Heap, number: u32) -> &'h mut [u64] {
-        self.root = heap.make_mut(self.root, 0);
+        self.root = heap.make_mut(self.root);
         let (mut at, mut shift) = (self.root, LEAF_BITS + self.height * WAY_BITS);
         while shift > LEAF_BITS {
             shift -= WAY_BITS;
-            let old = HeapHandle::of(heap.mem().words(at)[child_index(number, shift)]);
+            let old = HeapHandle::of(heap.mem().page(at)[child_index(number, shift)]);
             let child = match old.is_none() {
-                true => heap.alloc_zeroed(if shift == LEAF_BITS { LEAF_WORDS } else { INNER_WORDS }),
-                false => heap.make_mut(old, 0),
+                true => heap.alloc_zeroed(PAGE_WORDS),
+                false => heap.make_mut(old),
             };
             if child != old {
-                heap.words_mut(at)[child_index(number, shift)] = child.bits();
+                heap.page_mut(at)[child_index(number, shift)] = child.bits();
             }
             at = child;
         }
-        &mut heap.words_mut(at)[leaf_range(number)]
+        &mut heap.page_mut(at)[leaf_range(number)]
     }
 
     /// Adds a record and returns its number.
@@ -98,8 +96,8 @@ impl RecordTable {
             self.next - 1
         };
         while u64::from(number) >> (LEAF_BITS + self.height * WAY_BITS) != 0 {
-            let root = heap.alloc_zeroed(INNER_WORDS);
-            heap.words_mut(root)[0] = self.root.bits();
+            let root = heap.alloc_zeroed(PAGE_WORDS);
+            heap.page_mut(root)[0] = self.root.bits();
             (self.root, self.height) = (root, self.height + 1);
         }
         self.get_mut(heap, number).copy_from_slice(&record);
@@ -122,7 +120,7 @@ impl RecordTable {
 }
 
 fn child_index(number: u32, shift: u32) -> usize {
-    number as usize >> shift & (INNER_WORDS - 1)
+    number as usize >> shift & (PAGE_WORDS - 1)
 }
 
 fn leaf_range(number: u32) -> std::ops::Range<usize> {

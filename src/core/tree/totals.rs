@@ -68,7 +68,7 @@ pub(super) struct DeferredTotals {
 #[derive(Default)]
 pub(super) struct TotalsWriter {
     /// The low bits of the numbers that have changes, as a bit set.
-    numbers: [u128; 32],
+    numbers: [[u64; 2]; 32],
     changes: usize,
     versions: usize,
     path_bytes: usize,
@@ -78,8 +78,8 @@ pub(super) struct TotalsWriter {
 
 impl TotalsWriter {
     #[inline]
-    fn bit_of(&mut self, number: u32) -> (&mut u128, u128) {
-        (&mut self.numbers[(number / u128::BITS) as usize % 32], 1 << (number % u128::BITS))
+    fn bit_of(&mut self, number: u32) -> (&mut u64, u64) {
+        (&mut self.numbers.as_flattened_mut()[(number / u64::BITS) as usize % 64], 1 << (number % u64::BITS))
     }
 }
 

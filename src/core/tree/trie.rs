@@ -6,15 +6,13 @@
 //! inner    32 links: a handle, with the top bit set if it is a bucket's; several may lead to the same bucket
 //! bucket   bits that all entries share << 32 | entries   entries in order: the hash's top 28 bits, the node's handle
 //! ```
-//! Hashes are uniform, so a bucket is searched by interpolation and few entries are read. The trie stores no paths: the caller compares
-//! them and must not insert duplicates.
+//! The trie stores no paths: the caller compares them and must not insert duplicates.
 
-use super::heap::{Heap, HeapHandle, HeapRef};
+use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
 use smallvec::SmallVec;
 
 /// Hash bits consumed per inner block.
-const BITS: u32 = 5;
-const WAYS: usize = 1 << BITS;
+const BITS: u32 = PAGE_WORDS.ilog2();
 const BUCKET: u64 = 1 << 63;
 /// Number of entries above which a bucket splits.
 const BUCKET_MAX: usize = 30;
@@ -79,15 +77,7 @@ fn bits(bucket: &[u64]) -> u32 {
 /// Returns the index at which entries with this hash prefix start or would be inserted.
 #[inline]
 fn rank(bucket: &[u64], hash: u64) -> usize {
-    let (entries, first) = (entries(bucket), entry(hash, HeapHandle::NONE));
-    let mut at = ((hash << bits(bucket) >> 56) as usize * entries.len()) >> 8;
-    while at > 0 && entries[at - 1] >= first {
-        at -= 1;
-    }
-    while at < entries.len() && entries[at] < first {
-        at += 1;
-    }
-    at
+    entries(bucket).partition_point(|other| *other < entry(hash, HeapHandle::NONE))
 }
 
 /// Returns the nodes whose stored hash prefix matches `hash`.
@@ -118,8 +108,8 @@ fn make(heap: &mut Heap, bits: u32, entries: &[u64]) -> HeapHandle {
 impl Trie {
     pub(super) fn new(heap: &mut Heap) -> Trie {
         let empty = make(heap, 0, &[]).bits() | BUCKET;
-        let root = heap.alloc(WAYS);
-        heap.words_mut(root)[..WAYS].fill(empty);
+        let root = heap.alloc(PAGE_WORDS);
+        heap.page_mut(root).fill(empty);
         Trie { root }
     }
 
@@ -137,8 +127,8 @@ impl Trie {
             let bucket = make(heap, bits, entries);
             Trie::link_bucket(heap, place, prefix, bits, bucket);
         } else if bits == place.taken {
-            let inner = heap.alloc(WAYS);
-            heap.words_mut(place.inner)[child_index(prefix, place.taken - BITS)] = inner.bits();
+            let inner = heap.alloc(PAGE_WORDS);
+            heap.page_mut(place.inner)[child_index(prefix, place.taken - BITS)] = inner.bits();
             Trie::fill_prefix(heap, BucketLocation { inner, taken: place.taken + BITS, ..place }, prefix, bits, entries);
         } else {
             let next = 1 << (63 - bits);
@@ -152,8 +142,10 @@ impl Trie {
     fn bucket(self, mem: HeapRef<'_>, hash: u64) -> HeapHandle {
         let (mut inner, mut taken) = (self.root, 0);
         loop {
-            let link = mem.words(inner)[child_index(hash, taken)];
+            let link = mem.page(inner)[child_index(hash, taken)];
             if link & BUCKET != 0 {
+                // A binary search would wait for each cache line in turn.
+                mem.prefetch(HeapHandle::of(link ^ BUCKET), BUCKET_LINES);
                 return HeapHandle::of(link ^ BUCKET);
             }
             (inner, taken) = (HeapHandle::of(link), taken + BITS);
@@ -168,19 +160,20 @@ impl Trie {
 
     /// Prefetches the trie paths and candidate nodes of up to [`TOGETHER`] hashes. All paths descend in lockstep, so their cache misses
     /// overlap. Returns the first candidate for each hash, or the null handle.
-    pub(super) fn prefetch(self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
-        let mut links = [self.root.bits(); TOGETHER];
-        let (mut taken, mut left) = (0, hashes.len());
-        while left > 0 {
-            for (link, hash) in links[..hashes.len()].iter_mut().zip(hashes).filter(|(link, _)| **link & BUCKET == 0) {
-                *link = mem.words(HeapHandle::of(*link))[child_index(*hash, taken)];
-                let next = HeapHandle::of(*link & !BUCKET);
-                if *link & BUCKET == 0 {
-                    mem.prefetch_word(next, 0);
-                    mem.prefetch_word(next, 1 + child_index(*hash, taken + BITS));
-                } else {
-                    mem.prefetch(next, BUCKET_LINES);
-                    left -= 1;
+    pub(super) fn prefetch<const CHANGES: bool>(self, mem: HeapRef<'_>, hashes: &[u64]) -> [HeapHandle; TOGETHER] {
+        let (mut links, hashes) = ([0; TOGETHER], &hashes[..hashes.len().min(TOGETHER)]);
+        // The first two levels stay in the cache.
+        links.iter_mut().zip(hashes).for_each(|(link, hash)| *link = mem.page(self.root)[child_index(*hash, 0)]);
+        let (mut taken, mut common) = (BITS, 0);
+        while common & BUCKET == 0 {
+            common = BUCKET;
+            for (link, hash) in links.iter_mut().zip(hashes).filter(|(link, _)| **link & BUCKET == 0) {
+                *link = mem.page(HeapHandle::of(*link))[child_index(*hash, taken)];
+                common &= *link;
+                // A change copies the whole block.
+                match CHANGES || *link & BUCKET != 0 {
+                    true => mem.prefetch(HeapHandle::of(*link & !BUCKET), BUCKET_LINES),
+                    false => mem.prefetch_word(HeapHandle::of(*link), 1 + child_index(*hash, taken + BITS)),
                 }
             }
             taken += BITS;
@@ -192,7 +185,7 @@ impl Trie {
                 *found = node;
             }
         }
-        nodes.iter().filter(|node| !node.is_none()).for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
+        nodes[..hashes.len()].iter().filter(|node| !node.is_none()).for_each(|node| mem.prefetch_rest(*node, NODE_LINES));
         nodes
     }
 
@@ -204,18 +197,19 @@ impl Trie {
     }
 
     /// Makes the inner blocks on the path to the bucket mutable.
+    #[inline(always)]
     fn make_path_mut(&mut self, heap: &mut Heap, hash: u64) -> BucketLocation {
-        self.root = heap.make_mut(self.root, 0);
+        self.root = heap.make_mut(self.root);
         let (mut inner, mut taken) = (self.root, 0);
         loop {
-            let (at, link) = (child_index(hash, taken), heap.mem().words(inner)[child_index(hash, taken)]);
+            let (at, link) = (child_index(hash, taken), heap.mem().page(inner)[child_index(hash, taken)]);
             taken += BITS;
             if link & BUCKET != 0 {
                 return BucketLocation { inner, taken, bucket: HeapHandle::of(link ^ BUCKET) };
             }
-            let child = heap.make_mut(HeapHandle::of(link), 0);
+            let child = heap.make_mut(HeapHandle::of(link));
             if child.bits() != link {
-                heap.words_mut(inner)[at] = child.bits();
+                heap.page_mut(inner)[at] = child.bits();
             }
             inner = child;
         }
@@ -225,48 +219,45 @@ impl Trie {
     pub(super) fn compact_path(&mut self, heap: &mut Heap, hash: u64) {
         let (mut at, mut taken) = (self.root, 0);
         while !heap.is_closed(at) {
-            let link = heap.mem().words(at)[child_index(hash, taken)];
+            let link = heap.mem().page(at)[child_index(hash, taken)];
             at = HeapHandle::of(link & !BUCKET);
             if link & BUCKET != 0 && !heap.is_closed(at) {
                 return;
             }
             taken += BITS;
         }
-        self.make_bucket_mut(heap, hash, 0);
+        self.make_bucket_mut(heap, hash);
     }
 
     /// Points the links for all hashes that share their first `bits` with `hash` at `bucket`.
+    #[inline(always)]
     fn link_bucket(heap: &mut Heap, place: BucketLocation, hash: u64, bits: u32, bucket: HeapHandle) {
+        if bucket == place.bucket {
+            return;
+        }
         let wide = 1 << (place.taken - bits);
         let first = child_index(hash, place.taken - BITS) & !(wide - 1);
-        heap.words_mut(place.inner)[first..first + wide].fill(bucket.bits() | BUCKET);
+        heap.page_mut(place.inner)[first..first + wide].fill(bucket.bits() | BUCKET);
     }
 
-    /// Returns the bucket for `hash`, mutable and with capacity for `more` additional entries.
-    fn make_bucket_mut(&mut self, heap: &mut Heap, hash: u64, more: usize) -> HeapHandle {
-        loop {
-            let place = self.make_path_mut(heap, hash);
-            let words = heap.mem().words(place.bucket);
-            let (len, bits) = (entries(words).len(), bits(words));
-            if fits(len + more, bits, place) {
-                let bucket = heap.make_mut(place.bucket, bucket_words(len + more));
-                if bucket != place.bucket {
-                    Trie::link_bucket(heap, place, hash, bits, bucket);
-                }
-                return bucket;
-            }
-            if bits == place.taken {
-                let inner = heap.alloc(WAYS);
-                heap.words_mut(inner)[..WAYS].fill(place.bucket.bits() | BUCKET);
-                heap.words_mut(place.inner)[child_index(hash, place.taken - BITS)] = inner.bits();
-                continue;
-            }
-            Trie::split(heap, place, hash, bits);
-        }
+    /// Returns the bucket for `hash`, mutable.
+    #[inline(always)]
+    fn make_bucket_mut(&mut self, heap: &mut Heap, hash: u64) -> HeapHandle {
+        let place = self.make_path_mut(heap, hash);
+        let (bits, bucket) = (bits(heap.mem().words(place.bucket)), heap.make_mut(place.bucket));
+        Trie::link_bucket(heap, place, hash, bits, bucket);
+        bucket
     }
 
-    /// Splits a bucket on the next hash bit.
+    /// Splits a bucket on the next hash bit, or first adds the inner block that this needs.
+    #[cold]
     fn split(heap: &mut Heap, place: BucketLocation, hash: u64, bits: u32) {
+        if bits == place.taken {
+            let inner = heap.alloc(PAGE_WORDS);
+            heap.page_mut(inner).fill(place.bucket.bits() | BUCKET);
+            heap.page_mut(place.inner)[child_index(hash, place.taken - BITS)] = inner.bits();
+            return;
+        }
         let next = 1 << (63 - bits);
         let entries: SmallVec<[u64; LAST_BUCKET_MAX]> = SmallVec::from_slice(entries(heap.mem().words(place.bucket)));
         let (low, high) = entries.split_at(entries.partition_point(|entry| entry & next == 0));
@@ -278,19 +269,24 @@ impl Trie {
     }
 
     pub(super) fn insert(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
-        let bucket = self.make_bucket_mut(heap, hash, 1);
+        let place = self.make_path_mut(heap, hash);
+        let words = heap.mem().words(place.bucket);
+        let (at, len, bits) = (rank(words, hash) + 1, entries(words).len() + 1, bits(words));
+        if !fits(len, bits, place) {
+            Trie::split(heap, place, hash, bits);
+            return self.insert(heap, hash, node);
+        }
+        let bucket = heap.splice(place.bucket, 8 * len, 8 * at..8 * at, 8, bucket_words(len));
         let words = heap.words_mut(bucket);
-        let (at, len) = (rank(words, hash) + 1, entries(words).len());
-        words.copy_within(at..=len, at + 1);
-        words[at] = entry(hash, node);
-        words[0] += 1;
+        (words[0], words[at]) = (head(bits, len), entry(hash, node));
+        Trie::link_bucket(heap, place, hash, bits, bucket);
     }
 
     /// Inserts each [`entry`]. An entry holds all the hash bits that select its bucket.
     pub(super) fn insert_entries(&mut self, heap: &mut Heap, entries: &[u64]) {
         for group in entries.chunks(TOGETHER) {
             if group.len() > 1 {
-                self.prefetch(heap.mem(), group);
+                self.prefetch::<true>(heap.mem(), group);
             }
             group.iter().for_each(|entry| self.insert(heap, *entry, node(*entry)));
         }
@@ -298,7 +294,7 @@ impl Trie {
 
     /// Replaces a node, which must be present.
     pub(super) fn replace(&mut self, heap: &mut Heap, hash: u64, old: HeapHandle, new: HeapHandle) {
-        let bucket = self.make_bucket_mut(heap, hash, 0);
+        let bucket = self.make_bucket_mut(heap, hash);
         let words = heap.words_mut(bucket);
         let at = position(words, hash, old);
         words[at] = entry(hash, new);
@@ -306,14 +302,16 @@ impl Trie {
 
     /// Removes a node, which must be present.
     pub(super) fn remove(&mut self, heap: &mut Heap, hash: u64, node: HeapHandle) {
-        let bucket = self.make_bucket_mut(heap, hash, 0);
-        let words = heap.words_mut(bucket);
-        let (at, len) = (position(words, hash, node), entries(words).len());
-        words.copy_within(at + 1..=len, at);
-        words[0] -= 1;
+        let place = self.make_path_mut(heap, hash);
+        let words = heap.mem().words(place.bucket);
+        let (at, len, bits) = (position(words, hash, node), entries(words).len(), bits(words));
+        let bucket = heap.splice(place.bucket, 8 * (len + 1), 8 * at..8 * (at + 1), 0, bucket_words(len - 1));
+        heap.words_mut(bucket)[0] = head(bits, len - 1);
+        Trie::link_bucket(heap, place, hash, bits, bucket);
     }
 }
 
+#[inline(always)]
 fn position(bucket: &[u64], hash: u64, node: HeapHandle) -> usize {
     let (wanted, first) = (entry(hash, node), rank(bucket, hash));
     let further = entries(bucket)[first..].iter().position(|entry| *entry == wanted);

@@ -75,11 +75,13 @@ impl TreeView {
         std::str::from_utf8(node.data()?).ok()
     }
 
+    #[inline(always)]
     pub(super) fn node(&self, handle: HeapHandle) -> NodeRef<'_> {
         NodeRef { view: self, node: NodeBlock::at(self.reader.mem(), handle) }
     }
 
     /// The node with this number, which must be in use.
+    #[inline(always)]
     pub(super) fn numbered(&self, number: u32) -> NodeRef<'_> {
         self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
@@ -199,6 +201,7 @@ pub(super) fn number(key: &[u8]) -> u32 {
 }
 
 impl<'a> NodeRef<'a> {
+    #[inline(always)]
     pub(super) fn node(&self) -> NodeBlock<'a> {
         self.node
     }
@@ -350,6 +353,12 @@ impl<'a> NodeRef<'a> {
     /// The last component of the path, empty for the root.
     pub fn name(&self) -> &'a str {
         self.node.name()
+    }
+
+    /// The root is its own parent.
+    #[inline]
+    pub(crate) fn parent(&self) -> NodeRef<'a> {
+        self.view.numbered(self.node.parent())
     }
 
     /// The full path.

@@ -5,7 +5,8 @@
 
 use super::recursive::{ancestor_ends, level};
 use super::{CHILD_TABLE, DATA, PERSISTENT, RECURSIVE};
-use crate::tree::path;
+use crate::tree::{ChangeKind, path};
+use falconer_wire::record::event;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
@@ -23,28 +24,46 @@ const CLASSES: [u8; 3] = [DATA | PERSISTENT, CHILD_TABLE, RECURSIVE];
 #[derive(Clone, Copy)]
 pub(crate) struct FilterProbe(usize, u64);
 
-fn first_slot(path: &str) -> usize {
-    let hash = path::hash(path) as usize;
-    hash % SLOTS / 64 * 64 + (hash >> u16::BITS) % (65 - CLASSES.len())
+#[inline]
+fn first_slot(hash: u64) -> u16 {
+    hash as u16 / 64 * 64 + (((hash >> 32) * (65 - CLASSES.len() as u64)) >> 32) as u16
 }
 
-impl FilterProbe {
-    /// Returns the probe for an event of this `kind` on the node itself.
+/// The first bits of a changed node and of its parent.
+#[derive(Clone, Copy)]
+pub(crate) struct ChangeSlots(u16, u16);
+
+impl ChangeSlots {
+    /// Takes the [`path::hash`] of both paths.
     #[inline]
-    pub fn of_event(kind: i32, path: &str) -> FilterProbe {
-        FilterProbe::of(path, super::modes_fired_by(kind))
+    pub fn of((node, parent): (u64, u64)) -> ChangeSlots {
+        ChangeSlots(first_slot(node), first_slot(parent))
     }
 
     #[inline]
-    fn of(path: &str, modes: u8) -> FilterProbe {
-        let (slot, classes) = (first_slot(path), (0..).zip(CLASSES).filter(|(_, class)| modes & class == *class));
-        FilterProbe(slot / 64, classes.map(|(bit, _)| 1 << bit).sum::<u64>() << (slot % 64))
+    pub fn probes(self, kind: ChangeKind) -> [FilterProbe; 2] {
+        let of = |event, parent_modes| [FilterProbe::of(self.0, super::modes_fired_by(event)), FilterProbe::of(self.1, parent_modes)];
+        match kind {
+            ChangeKind::Created => of(event::NODE_CREATED, CHILD_TABLE),
+            ChangeKind::Deleted => of(event::NODE_DELETED, CHILD_TABLE),
+            ChangeKind::DataChanged => of(event::NODE_DATA_CHANGED, 0),
+        }
+    }
+}
+
+impl FilterProbe {
+    #[inline(always)]
+    fn of(slot: u16, modes: u8) -> FilterProbe {
+        let classes = (0..).zip(CLASSES).filter(|(_, class)| modes & class == *class);
+        FilterProbe(usize::from(slot / 64), classes.map(|(bit, _)| 1 << bit).sum::<u64>() << (slot % 64))
     }
 
     /// Returns the probes for recursive watches on the ancestors at these `levels`, or `None` if that would take too long.
     pub fn of_ancestors(path: &str, levels: u64) -> Option<impl Iterator<Item = FilterProbe>> {
         let ends = (0..u64::BITS - levels.leading_zeros()).zip(ancestor_ends(path.as_bytes()));
-        let probes = ends.filter(move |(level, _)| levels >> level & 1 == 1).map(|(_, end)| FilterProbe::of(&path[..end], RECURSIVE));
+        let probes = ends
+            .filter(move |(level, _)| levels >> level & 1 == 1)
+            .map(|(_, end)| FilterProbe::of(first_slot(path::hash(&path[..end])), RECURSIVE));
         (levels.count_ones() <= LEVELS_MAX && levels >> LAST_LEVEL == 0 && path.len() <= PATH_BYTES_MAX).then_some(probes)
     }
 }
@@ -73,11 +92,15 @@ impl WatchFilter {
         self.words.get().is_some_and(|words| words[word].load(Relaxed) & mask != 0)
     }
 
-    /// Returns whether an ancestor of the node may have a recursive watch.
+    /// Returns whether a change with these probes may fire watches on its node, and on its parent.
     #[inline]
-    pub(super) fn matches_above(&self, path: &str) -> bool {
-        let levels = self.recursive_levels();
-        levels != 0 && FilterProbe::of_ancestors(path, levels).is_none_or(|mut probes| probes.any(|probe| self.matches(probe)))
+    pub(crate) fn may_fire<'p>(&self, [node, parent]: [FilterProbe; 2], path: impl FnOnce() -> &'p str) -> [bool; 2] {
+        [self.matches(node) || self.recursive_levels() != 0 && self.matches_above(path()), self.matches(parent)]
+    }
+
+    /// Returns whether an ancestor of the node may have a recursive watch.
+    fn matches_above(&self, path: &str) -> bool {
+        FilterProbe::of_ancestors(path, self.recursive_levels()).is_none_or(|mut probes| probes.any(|probe| self.matches(probe)))
     }
 }
 
@@ -97,7 +120,9 @@ impl FilterCounts {
             (self.by_slot, self.by_level) = (vec![0; SLOTS], vec![0; LAST_LEVEL + 1]);
             (0..SLOTS / 64).map(|_| AtomicU64::new(0)).collect()
         });
-        for (slot, class) in (first_slot(path)..).zip(CLASSES).filter(|(_, class)| (old & class == 0) != (new & class == 0)) {
+        for (slot, class) in
+            (usize::from(first_slot(path::hash(path)))..).zip(CLASSES).filter(|(_, class)| (old & class == 0) != (new & class == 0))
+        {
             let change = if new & class == 0 { -1 } else { 1 };
             let count = |count: &mut u32, word: &AtomicU64, bit: usize| {
                 *count = count.strict_add_signed(change);

@@ -17,9 +17,9 @@ mod recursive;
 use backlog::EventBacklog;
 pub use backlog::PendingWatchEvent;
 use filter::FilterCounts;
-pub(crate) use filter::FilterProbe;
 #[doc(hidden)]
 pub use filter::WatchFilter;
+pub(crate) use filter::{ChangeSlots, FilterProbe};
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;
@@ -341,16 +341,6 @@ impl Watches {
     #[doc(hidden)]
     pub fn filter(&self) -> &Arc<WatchFilter> {
         &self.summary.filter
-    }
-
-    /// Returns false only if an event of `kind` on `path` fires no watch. This is much cheaper than [`Watches::audience`].
-    #[inline]
-    pub(crate) fn may_fire(&self, kind: i32, path: &str) -> bool {
-        match kind {
-            event::NODE_CHILDREN_CHANGED => self.child_watches > 0 && self.filter().matches(FilterProbe::of_event(kind, path)),
-            event::NODE_CREATED | event::NODE_DATA_CHANGED if self.data.watches == 0 => false,
-            _ => self.filter().matches(FilterProbe::of_event(kind, path)) || self.filter().matches_above(path),
-        }
     }
 
     /// Finds the watches that an event of `kind` (see [`event`]) on `path` may fire. The cost is independent of the number of watchers.

@@ -18,7 +18,7 @@ use reserve::DiskReserve;
 use shortage::FileRole;
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -402,6 +402,21 @@ impl Disk for FileDisk {
         file.0.write_all_at(buf, offset).map_err(|error| self.on_write_error(file.1, errno(error)))
     }
 
+    fn write_parts_at(&self, file: &DataFile, mut offset: u64, parts: &[&[u8]]) -> Result<(), Errno> {
+        let mut slices: Vec<IoSlice<'_>> = parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
+        let mut rest = &mut slices[..];
+        while !rest.is_empty() {
+            let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(&file.0, rest, offset));
+            let bytes = written.map_err(|error| self.on_write_error(file.1, errno(error.into())))?;
+            if bytes == 0 {
+                return Err(Errno::EIO);
+            }
+            IoSlice::advance_slices(&mut rest, bytes);
+            offset += bytes as u64;
+        }
+        Ok(())
+    }
+
     fn sync(&self, file: &DataFile) -> Result<(), Errno> {
         file.0.sync_data().map_err(|error| self.on_write_error(file.1, errno(error)))
     }
@@ -441,6 +456,15 @@ mod tests {
     use falconer_core::testing::log_model::{self, LogModel, LogTestServer, start};
     use falconer_wire::zxid::Zxid;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn more_parts_than_one_system_call_takes_are_written_in_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(directory.path(), directory.path()).unwrap();
+        let parts: Vec<Vec<u8>> = (0..3000).map(|number| vec![number as u8; number % 7]).collect();
+        disk.write_parts_at(&disk.create("changes.0").unwrap(), 5, &Vec::from_iter(parts.iter().map(Vec::as_slice))).unwrap();
+        assert_eq!(std::fs::read(directory.path().join("changes.0")).unwrap()[5..], parts.concat());
+    }
 
     /// Runs a server several times on real files, with separate log and data directories.
     fn run_repeatedly(root: &Path) {
