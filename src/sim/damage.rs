@@ -65,7 +65,7 @@ pub fn misdirect(disk: &SimDisk, pick: u32) -> bool {
     }
     let ((from, from_at), (to, to_at)) = (rng.pick(&blocks).clone(), rng.pick(&blocks).clone());
     let block = disk.contents(&from)[from_at as usize..from_at as usize + BLOCK_BYTES].to_vec();
-    let is_traceable = LocalHeader::decode(&block).is_some() || !looks_torn_without(disk, &from, from_at);
+    let is_traceable = from_at == 0 || LocalHeader::decode(&block).is_some() || !looks_torn_without(disk, &from, from_at);
     disk.overwrite(&to, to_at, &block);
     if rng.chance(50) && is_traceable && disk.written(&from, from_at) > disk.written(&to, to_at) {
         disk.zero(&from, from_at, BLOCK_BYTES as u64);

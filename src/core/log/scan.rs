@@ -271,7 +271,7 @@ impl SegmentScan {
                     return Ok(Err("a later frame records this data as durable"));
                 }
                 orphans.push(offset);
-            } else if self.segment.is_continued_by(block) && !falconer_wire::mutant!(StrayHeaderLooksTorn) {
+            } else if self.segment.is_continued_by(block) {
                 return Ok(Err("a misdirected write left the next segment's header here or later in the segment"));
             }
             offset += BLOCK;

@@ -107,6 +107,16 @@ fn a_discarded_header_that_overwrites_the_last_one_is_detected() {
 }
 
 #[test]
+fn the_header_of_a_new_segment_in_the_previous_one_is_detected() {
+    let (disk, _) = settled_log(2, 30);
+    let [previous, last] = inspect(&disk).unwrap().segments.last_chunk().unwrap().each_ref().map(|segment| segment.header.slot);
+    let header = block_at(&disk, last, 0);
+    disk.zero(&file_name(last), 0, SEGMENT_BYTES);
+    disk.overwrite(&file_name(previous), inspect(&disk).unwrap().end - BLOCK_BYTES as u64, &header);
+    assert!(matches!(inspect(&disk), Err(RecoveryError::Corrupt(found)) if found.why.contains("the next segment's header")));
+}
+
+#[test]
 fn no_single_misdirected_write_loses_more_than_a_last_batch_without_a_mark() {
     let (mut refused, mut lost) = (0, 0);
     for seed in 1..5 {
