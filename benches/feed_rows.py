@@ -115,7 +115,9 @@ def resume_large(bench: Bench) -> Rounds:
 def instructions(bench: Bench) -> Rounds:
     """Counts all threads of a real server in user space. valgrind does not support io_uring well enough, so the server uses epoll."""
     def measure(name: str) -> Values:
-        server = bench.make(name, arguments=["--shards", 1, "--runtime", "epoll"])
+        # A scrub would fall into any one of the three counts.
+        profile = bench.toml_file("no-scrubs", "[data]\nscrub_interval_ms = 0\n")
+        server = bench.make(name, arguments=["--shards", 1, "--runtime", "epoll", "--profile", profile])
         command = server.command()
         server.command = lambda: ["valgrind", "--tool=callgrind", "--callgrind-out-file=counts", "--vgdb-prefix=vgdb", *command]
 
