@@ -85,6 +85,8 @@ impl World {
                 Some("clock step")
             }
             SimFault::StaleConfig { server } => {
+                // Until a log has a membership, which is the first record after (e,0), only the file defines the voters.
+                recovery::inspect(&self.machine(server).disk).ok()?.positions().iter().find(|end| end.zxid.counter() > 0)?;
                 self.machine(server).has_stale_config = true;
                 Some("stale configuration")
             }
