@@ -151,7 +151,9 @@ impl InvariantChecker {
             // The peer connected before the ensemble changed version.
             "peer does not support the ensemble's protocol version",
         ];
-        assert!(excused.contains(&why), "A9: server {server} disconnects server {of}: {why}");
+        // After a faulty peer has raised the epoch this far, a server with a new disk has to wait until it is plausible.
+        let is_delayed = why == "peer claims an implausibly high epoch" && self.servers.values().any(|seen| seen.promised > 1 << 20);
+        assert!(excused.contains(&why) || is_delayed, "A9: server {server} disconnects server {of}: {why}");
     }
 
     /// Returns recent protocol state, from which plausible faulty messages are built.

@@ -47,6 +47,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("LeaseNeverEnds", "a server that cannot win an election renews its pre-vote lease forever"),
     ("LocalSessionStartsEarly", "a local session reads before the server has applied its first epoch"),
     ("MovedServerBreaksTie", "a server whose address changes supports the old list and the new one in turn"),
+    ("LocalMoveOvertakesWrites", "a local session moves to a new connection while writes of the old one are in flight"),
     ("RepairErasesLastWrite", "a log repair overwrites the misdirected last batch"),
     ("OneShotWatchesStay", "one-shot watches are not removed when they fire"),
     ("ChildWatchersSleep", "a commit does not wake a shard for its child watches"),

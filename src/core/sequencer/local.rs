@@ -34,6 +34,7 @@ pub struct LocalSessionConfig {
 
 struct LocalSession {
     params: SessionParams,
+    /// Its sequence number is that of the last request for the leader.
     owner: Origin,
     /// A request that upgrades the session has been submitted.
     upgrade_pending: bool,
@@ -158,6 +159,9 @@ impl LocalSessions {
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
             return None;
         }
+        if submit.opcode != op::ATTACH_SESSION {
+            session.owner.sequence = submit.sequence;
+        }
         let makes_ephemeral = || Request::decode(submit.opcode, submit.body).is_ok_and(|request| request.makes_ephemeral());
         session.upgrade_pending |= upgrades && makes_ephemeral();
         Some(LocalSessionInfo { terms: session.params, as_of: self.as_of })
@@ -185,6 +189,8 @@ impl Sequencer {
             op::ATTACH_SESSION => {
                 let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
                 match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
+                    // A move has no transaction, so reads and a close would overtake those writes. The client connects again.
+                    Some(before) if self.has_requests_in_flight(&before) => SequencerResponse::Drop,
                     Some(before) => {
                         let message = FromSequencer::Left { session: submit.session, ended: false, asker: None };
                         self.effects.push_back(SequencerEffect::Down { shard: before.shard, message });
@@ -206,6 +212,11 @@ impl Sequencer {
         let message = FromSequencer::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
         self.effects.push_back(SequencerEffect::Down { shard: origin.shard, message });
         true
+    }
+
+    fn has_requests_in_flight(&self, last: &Origin) -> bool {
+        let is_open = self.forwarded.has(last.shard, last.conn, last.sequence) || self.undecided.has_any_of(last.shard, last.conn);
+        is_open && !mutant!(LocalMoveOvertakesWrites)
     }
 
     /// Ends a local session. `requester`: the connection that requested this, if any.

@@ -259,6 +259,10 @@ impl UndecidedRequests {
         self.by_conn.clear();
     }
 
+    pub fn has_any_of(&self, shard: u16, conn: u64) -> bool {
+        self.by_conn.contains_key(&(shard, conn))
+    }
+
     /// Whether a request has been resent as often as it may be.
     pub fn has_exhausted_resends(&self) -> bool {
         self.by_conn.values().flatten().any(|request| request.crashes > RESENDS_MAX)

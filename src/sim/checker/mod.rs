@@ -237,6 +237,8 @@ pub struct CheckCounts {
 /// Checks client-visible behaviour against the reference model.
 pub struct ClientChecker {
     settings: CheckerSettings,
+    /// False until a standalone server has become an ensemble.
+    has_membership: bool,
     model: Model,
     conns: BTreeMap<CheckedConnId, CheckedConn>,
     keys: BTreeMap<ConnKey, CheckedConnId>,
@@ -285,6 +287,7 @@ impl ClientChecker {
             consumer_conns: BTreeSet::new(),
             identified: None,
             keeps_history: false,
+            has_membership: false,
             clocks: BTreeMap::new(),
             locals: BTreeMap::new(),
             forgetful: BTreeSet::new(),
@@ -325,7 +328,7 @@ impl ClientChecker {
         let (session, password) = all[pick.checked_rem(all.len() as u64)? as usize];
         // The model knows a session before the shards do, and so before any client could have its password. Only a standalone server
         // answers from the shard's view. A session id ends with the zxid that created it.
-        let is_known = self.settings.in_ensemble || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
+        let is_known = self.has_membership || Zxid::from(session & 0x00ff_ffff_ffff_ffff) <= self.acknowledged;
         is_known.then_some((session, password))
     }
 

@@ -66,6 +66,7 @@ impl ClientChecker {
             ArchivedOp::MembersSettled if self.settings.in_ensemble => {}
             // The reconfig response is checked when it arrives.
             ArchivedOp::Members { text } if self.settings.in_ensemble => {
+                self.has_membership = true;
                 let listed = text.lines().filter_map(|line| {
                     let (server, rest) = line.strip_prefix("server.")?.split_once('=')?;
                     Some((server.parse().ok()?, rest.contains(":observer")))

@@ -429,7 +429,9 @@ impl World {
         disk.restart();
         if let Some(write) = &process.write {
             let file = disk.open(&file_name(write.slot)).expect("the disk works").expect("the slot exists");
-            disk.write_at(&file, write.offset, write.frame.bytes()).expect("the disk works");
+            // An oversized frame extends its segment, which a full disk refuses.
+            let written = disk.write_at(&file, write.offset, write.frame.bytes());
+            assert!(!written.is_err_and(|errno| errno.is_failure()), "the disk works");
         }
         for SimThread { mut tasks, mut worker, .. } in process.threads.into_values() {
             let Some(task) = tasks.pop_front() else { continue };
