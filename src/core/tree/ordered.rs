@@ -70,8 +70,14 @@ fn block_words(len: usize) -> usize {
     (len.div_ceil(8) + 2).next_multiple_of(4) - 1
 }
 
+/// Returns the bytes that a key with this length, or this length byte, occupies in its block.
+#[inline(always)]
+fn key_bytes(len: usize) -> usize {
+    if len < LONG as usize { 1 + len } else { LONG_BYTES }
+}
+
 fn entry_bytes(key: &[u8], valued: bool) -> usize {
-    (if key.len() < LONG as usize { 1 + key.len() } else { LONG_BYTES }) + if valued { 8 } else { 0 }
+    key_bytes(key.len()) + if valued { 8 } else { 0 }
 }
 
 #[inline(always)]
@@ -168,7 +174,7 @@ impl<'a> BTreeBlock<'a> {
         let mut next = 0;
         std::iter::from_fn(move || {
             let len = *self.entries.get(next)?;
-            let end = next + if len == LONG { LONG_BYTES } else { 1 + usize::from(len) } + if self.valued { 8 } else { 0 };
+            let end = next + key_bytes(len.into()) + if self.valued { 8 } else { 0 };
             Some(std::mem::replace(&mut next, end))
         })
     }
@@ -222,7 +228,7 @@ impl<'a> BTreeBlock<'a> {
         if self.last == 0 || self.compare(self.last, key).0 != Greater {
             return self.last..self.entries.len();
         }
-        let mut entry = 0..8 + if self.entries[0] == LONG { LONG_BYTES } else { 1 + usize::from(self.entries[0]) };
+        let mut entry = 0..8 + key_bytes(self.entries[0].into());
         while let (Less | Equal, end) = self.compare(entry.end, key) {
             entry = entry.end..end + 8;
         }

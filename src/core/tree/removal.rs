@@ -13,7 +13,7 @@ use super::quota::{self, PendingQuotaUsage};
 use super::session::OwnedEphemeral;
 use super::totals::SubtreeTotals;
 use super::trie::TOGETHER;
-use super::{AclId, ChangePath, TreeState};
+use super::{ChangePath, TreeState};
 use falconer_wire::zxid::Zxid;
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -52,12 +52,11 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     /// Removes a node without children.
     pub(super) fn node(&mut self, path: &ChangePath<'t>) -> ApplyResult<()> {
         let (location, parent) = self.find(path)?;
-        let state = &*self.step.state;
-        let (extra, parent_acl) = (state.node(location.handle).extra(), state.numbered(parent).acl_id());
+        let extra = self.step.state.node(location.handle).extra();
         if extra.is_some_and(|extra| extra.count > 0) {
             return Err("node has children");
         }
-        let gone = self.remove_found(path.node.hash, Cow::Borrowed(path.node.path), (location, extra.as_ref()), parent_acl);
+        let gone = self.remove_found(path.node.hash, Cow::Borrowed(path.node.path), location, extra.as_ref());
         self.step.state.unlink(parent, path.parent, std::iter::once(path.name()), gone, self.step.zxid);
         self.finish();
         Ok(())
@@ -144,22 +143,16 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 
     /// Removes a node that has no children left, without unlinking it from its parent.
     fn remove_node(&mut self, path: String, location: NodeLocation) -> SubtreeTotals {
-        let node = self.step.state.node(location.handle);
-        let (extra, parent_acl) = (node.extra(), self.step.state.numbered(node.node().parent()).acl_id());
-        self.remove_found(path::hash(&path), Cow::Owned(path), (location, extra.as_ref()), parent_acl)
+        let extra = self.step.state.node(location.handle).extra();
+        self.remove_found(path::hash(&path), Cow::Owned(path), location, extra.as_ref())
     }
 
     #[inline(always)]
-    fn remove_found(
-        &mut self,
-        hash: u64,
-        path: Cow<'t, str>,
-        node: (NodeLocation, Option<&NodeExtra>),
-        parent_acl: AclId,
-    ) -> SubtreeTotals {
-        let (state, (location, extra)) = (&mut *self.step.state, node);
+    fn remove_found(&mut self, hash: u64, path: Cow<'t, str>, location: NodeLocation, extra: Option<&NodeExtra>) -> SubtreeTotals {
+        let state = &mut *self.step.state;
         let (hashed, node) = (HashedPath { path: &path, hash }, state.node(location.handle));
-        let (acl, number, gone) = (node.acl_id(), node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
+        let (acl, parent_acl) = (node.acl_id(), node.parent().acl_id());
+        let (number, gone) = (node.node().number(), SubtreeTotals::of_node(&path, node.data_bytes()));
         if let Some(NodeOwner::Session(session)) = extra.map(|extra| NodeOwner::of(extra.owner)) {
             state.view.root.ephemeral_count -= 1;
             if !self.ends_session {

@@ -1,9 +1,7 @@
 //! Tests that compare the watch tables with a naive model of ZooKeeper's rules.
 
-use super::ChangeSlots;
 use super::*;
-use crate::tree::path;
-use crate::tree::{ChangeKind, path::hash};
+use crate::tree::{ChangeKind, path};
 use proptest::prelude::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -178,7 +176,7 @@ fn fire(watches: &mut Watches, path: &str, change: usize) -> Vec<Fired> {
     let watchers = |(kind, path)| {
         let (audience, mut fired) = (watches.audience(kind, path, WatchSearch::Complete), Vec::new());
         let change = [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::DataChanged].into_iter().find(|change| change.event() == kind);
-        let probes = ChangeSlots::of((hash(path), hash(path))).probes(change.unwrap_or(ChangeKind::Created));
+        let probes = ChangeSlots::of((path::hash(path), path::hash(path))).probes(change.unwrap_or(ChangeKind::Created));
         let may_fire = watches.filter().may_fire(probes, || path)[usize::from(change.is_none())];
         watches.fire(&audience, &mut fired);
         assert_eq!(may_fire, !fired.is_empty(), "these few paths do not collide in the filter");

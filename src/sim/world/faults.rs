@@ -174,9 +174,9 @@ impl World {
             }
             SimFault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
             SimFault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
-            // Wiping the last disk with any history would bootstrap a new ensemble.
             // The last disk would have no membership, and take its history for that of a standalone server.
             SimFault::Wipe { .. } if self.invariants.batches_committed() == 0 && self.machines.values().any(|m| m.formats > 1) => None,
+            // Wiping the last disk with any history would bootstrap a new ensemble.
             SimFault::Wipe { server, down_ms } if self.invariants.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);
                 Some("wipe")
