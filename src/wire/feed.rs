@@ -458,7 +458,7 @@ impl<'o> ChangesEncoder<'o> {
             Some((zxid, count_at)) if zxid == position.zxid => self.increment(count_at),
             _ => {
                 self.increment(self.position_at + ChangesEncoder::POSITION_BYTES);
-                [position.zxid.into(), position.chain as i64, time_ms].into_iter().for_each(|field| write_i64(self.out, field));
+                self.out.extend_from_slice([position.zxid.0, position.chain, time_ms as u64].map(u64::to_be_bytes).as_flattened());
                 self.group = Some((position.zxid, self.out.len()));
                 write_i32(self.out, 1);
             }
@@ -466,6 +466,7 @@ impl<'o> ChangesEncoder<'o> {
         self.out
     }
 
+    #[inline]
     fn increment(&mut self, at: usize) {
         let count: &mut [u8; 4] = self.out[at..].first_chunk_mut().expect("the count was written");
         *count = (i32::from_be_bytes(*count) + 1).to_be_bytes();

@@ -13,17 +13,25 @@ use crate::tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::record::Acl;
 use std::cell::Cell;
 
+/// Checking this many ACLs of this many entries once per scan is cheaper than looking up each changed node.
+const CHECKED_ACLS_MAX: u32 = 8;
+const CHECKED_ENTRIES_MAX: usize = 4;
+
 /// One reader's permissions during one scan.
 pub(crate) struct ChangeAccess<'a> {
     view: &'a TreeView,
     deleted: &'a DeletedAcls,
     permits: &'a dyn Fn(&[Acl]) -> bool,
+    /// The reader is known to pass every ACL in `view`.
+    reads_whole_tree: bool,
     work: Cell<u64>,
 }
 
 impl<'a> ChangeAccess<'a> {
     pub(super) fn new(view: &'a TreeView, deleted: &'a DeletedAcls, permits: &'a dyn Fn(&[Acl]) -> bool) -> ChangeAccess<'a> {
-        ChangeAccess { view, deleted, permits, work: Cell::new(0) }
+        let passes = |acl: &[Acl]| acl.len() <= CHECKED_ENTRIES_MAX && permits(acl);
+        let reads_whole_tree = view.closed_acls(CHECKED_ACLS_MAX).is_some_and(|mut acls| acls.all(passes));
+        ChangeAccess { view, deleted, permits, reads_whole_tree, work: Cell::new(0) }
     }
 
     /// Returns whether an ACL that was recorded with a change lets the reader read.
@@ -32,13 +40,19 @@ impl<'a> ChangeAccess<'a> {
     }
 
     /// Returns `None` unless the reader may learn that `path` existed at `change`, and otherwise whether it can read that node now.
-    /// `is_requested`: whether the reader has named a path itself.
-    pub fn can_read(&self, mut path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
-        let mut node = self.view.find(path);
+    /// `is_requested`: whether the reader has named a path itself. It holds for `path` or for an ancestor.
+    #[inline]
+    pub fn can_read(&self, path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
+        if self.reads_whole_tree && self.deleted.is_empty() { Some(true) } else { self.check_ancestry(path, change, &is_requested) }
+    }
+
+    fn check_ancestry(&self, mut path: &str, change: &RecordedChange, is_requested: &dyn Fn(&str) -> bool) -> Option<bool> {
+        let find = |path| if self.reads_whole_tree { None } else { self.view.find(path) };
+        let mut node = find(path);
         let is_readable = self.permits_now(path, node, change);
         while !is_requested(path) {
             path = path::parent(path)?;
-            node = node.map(|child| child.parent()).or_else(|| self.view.find(path));
+            node = node.map(|child| child.parent()).or_else(|| find(path));
             self.permits_now(path, node, change).then_some(())?;
         }
         Some(is_readable)

@@ -113,6 +113,7 @@ impl ChangeBatch {
     }
 
     /// Returns the change as it is sent to consumers.
+    #[inline]
     pub fn encoded(&self, change: &RecordedChange) -> &[u8] {
         &self.encoded[change.encoded.clone()]
     }
@@ -128,11 +129,13 @@ impl ChangeBatch {
     }
 
     /// Returns whether the recorder has left out the node's data to save memory.
+    #[inline]
     pub fn lacks_data(&self, change: &RecordedChange) -> bool {
         change.kind == FeedChangeKind::AclChanged
             && matches!(self.decoded(change), FeedChange { data: None, stat: Some(stat), .. } if stat.data_length > 0)
     }
 
+    #[inline]
     pub fn path(&self, change: &RecordedChange) -> &str {
         text::of(&self.encoded(change)[PATH_AT..][..change.path_bytes as usize]).expect("paths are UTF-8")
     }

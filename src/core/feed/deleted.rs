@@ -59,6 +59,10 @@ impl DeletedAcls {
         self.complete_after = self.complete_after.max(deletion.zxid);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_path.is_empty()
+    }
+
     /// Returns the zxid after which no entry has been dropped.
     pub(super) fn complete_after(&self) -> Zxid {
         self.complete_after

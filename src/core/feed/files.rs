@@ -6,16 +6,16 @@
 
 use super::{ChangeBatch, Watermarks};
 use crate::log::disk::{Disk, Errno};
+use crc32c::crc32c_append;
 use falconer_wire::feed::FeedPosition;
 use falconer_wire::jute::JuteReader;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::ops::Range;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 const PREFIX: &str = "changes.";
 /// Seeds the checksums, so that files in another format are dropped.
-const FORMAT: u64 = 2;
+const FORMAT: u32 = 3;
 /// A record's length and checksum.
 const HEADER_BYTES: usize = 16;
 /// Distance between the offsets that a file's index holds.
@@ -98,7 +98,7 @@ impl ChangeFile {
                     wanted = wanted.max(bytes);
                     break;
                 };
-                if checksum != Ok(xxh3_64_with_seed(&record[HEADER_BYTES..], FORMAT) as i64) {
+                if checksum != Ok(crc32c_append(FORMAT, &record[HEADER_BYTES..]).into()) {
                     return Err(ChangeFileError::Corrupt);
                 }
                 let batch = ChangeBatch::load(&mut JuteReader::new(&record[HEADER_BYTES..])).map_err(|_| ChangeFileError::Corrupt)?;
@@ -332,9 +332,8 @@ impl<'b> Records<'b> {
         self.heads.extend_from_slice(&[0; HEADER_BYTES]);
         let changes = batch.store(&mut self.heads);
         let (header, head) = self.heads[start..].split_at_mut(HEADER_BYTES);
-        let (bytes, mut checksum) = (HEADER_BYTES + head.len() + changes.len(), Xxh3::with_seed(FORMAT));
-        [head, changes].into_iter().for_each(|part| checksum.update(part));
-        header.copy_from_slice([bytes as u64, checksum.digest()].map(u64::to_be_bytes).as_flattened());
+        let (bytes, checksum) = (HEADER_BYTES + head.len() + changes.len(), crc32c_append(crc32c_append(FORMAT, head), changes));
+        header.copy_from_slice([bytes as u64, checksum.into()].map(u64::to_be_bytes).as_flattened());
         self.records.push((start..self.heads.len(), changes));
         self.bytes += bytes;
         bytes

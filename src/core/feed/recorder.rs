@@ -17,6 +17,8 @@ use std::sync::Arc;
 
 /// Previous values beyond this size per transaction are not recorded, so that deleting a subtree does not copy it. One always is.
 const PREVIOUS_BYTES_MAX: usize = 4 << 20;
+/// Searching this many changes for a path is cheaper than indexing it.
+const SCANNED_CHANGES_MAX: usize = 8;
 
 /// Returns whether the transaction is a feed mark or a delivery mark. Both show that the ensemble has a reader of past changes.
 pub(crate) fn is_mark(txn: &ArchivedTxn<'_>) -> bool {
@@ -187,10 +189,10 @@ impl ChangeRecorder {
         let current = |path: &str| tree.find(path).map(|node| (node.data(), node.stat()));
         // A multi may change a node again, so the tree does not show the result of each change.
         let mut written = txn.changes().iter().zip(&applied.results).filter_map(|(change, result)| written_by(txn, change, result));
-        let (is_multi, mut rewritten) = (txn.changes().len() > 1, BTreeMap::<&str, NodeState<'_>>::new());
+        let mut rewritten = BTreeMap::<&str, NodeState<'_>>::new();
         // A saved Stat does not count the children that the same multi has created.
         let mut restricted_parents = BTreeSet::new();
-        for change in &applied.changes {
+        for (index, change) in applied.changes.iter().enumerate() {
             let (kind, node) = match change.kind {
                 ChangeKind::Created => (FeedChangeKind::Created, written.next()),
                 // A reconfiguration sets data without being a setData.
@@ -217,7 +219,8 @@ impl ChangeRecorder {
             if let Some(stat) = stat.filter(|stat| change.kind == ChangeKind::Deleted && is_protected(stat)) {
                 self.batch.protected.push((self.batch.changes.len() as u32 - 1, stat.czxid.into()));
             }
-            if let Some(node) = node.filter(|_| is_multi) {
+            let later = &applied.changes[index + 1..];
+            if let Some(node) = node.filter(|_| later.len() > SCANNED_CHANGES_MAX || later.iter().any(|later| later.path == change.path)) {
                 rewritten.insert(&change.path, node);
             }
         }

@@ -352,6 +352,17 @@ impl ClientConn {
         self.event_bytes += frame.len();
     }
 
+    /// Like [`ClientConn::add_event`], but takes the frame's buffer if the output would otherwise need as large a one.
+    pub(super) fn move_event(&mut self, frame: &mut Vec<u8>) {
+        let bytes = self.output.len() + frame.len();
+        if bytes <= self.output.capacity() || !(frame.capacity() / 4..=frame.capacity().min(CHUNK_BYTES)).contains(&bytes) {
+            return self.add_event(frame);
+        }
+        self.event_bytes += frame.len();
+        frame.splice(..0, self.output.drain(..));
+        self.output = std::mem::take(frame);
+    }
+
     /// Returns whether the oldest pending request is a held one.
     pub fn is_held_next(&self) -> bool {
         matches!(self.pending.front(), Some(QueuedRequest::Held { .. }))
@@ -502,6 +513,18 @@ mod tests {
         assert_eq!(frame(&new, b"stmk\0\0\0\0\0\0\x01\x02"), "FourLetter([115, 116, 109, 107], [0, 0, 0, 0, 0, 0, 1, 2])");
         assert_eq!(frame(&new, b"GET / HTTP"), "TooLong { len: 1195725856, xid: None }");
         assert_eq!(frame(&new, &[0, 0, 0x20, 0]), "TooLong { len: 8192, xid: None }");
+    }
+
+    #[test]
+    fn a_moved_event_follows_earlier_output() {
+        for (len, is_taken) in [(10, false), (900, true), (1000, false)] {
+            let (mut conn, mut event) = (conn(ConnPhase::Open), Vec::with_capacity(1000));
+            event.resize(len, 2);
+            conn.output.push(1);
+            conn.move_event(&mut event);
+            assert_eq!((conn.event_bytes, event.is_empty()), (len, is_taken));
+            assert_eq!(conn.take_output(), [vec![1], vec![2; len]].concat());
+        }
     }
 
     #[test]

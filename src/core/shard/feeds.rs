@@ -49,7 +49,14 @@ impl Shard {
         is_enabled
     }
 
-    /// Serves a feed request. A start has waited for a barrier, so this server has every position that any server has reported.
+    /// Returns whether the request resumes a feed at a position that this shard has applied. Any other start needs a barrier.
+    #[cold]
+    pub(super) fn has_feed_position(&self, frame: &[u8]) -> bool {
+        let start = split_header(frame).and_then(|(_, op, body)| FeedSelection::decode(op, body).ok()).map(|request| request.params.start);
+        matches!(start, Some(FeedStart::Position(at)) if at.cluster == self.history.tip().cluster && at.zxid <= self.state.applied())
+    }
+
+    /// Serves a feed request. If any server has reported its position, this one has it by now.
     #[cold]
     pub(super) fn serve_feed_request(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Identities, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
@@ -194,7 +201,7 @@ impl Shard {
                 consumer.credit_bytes -= message.len() as i64 - 4;
             }
             self.actions.attach_output(conn);
-            conn.add_event(message);
+            conn.move_event(message);
             self.metrics.stats.sent_besides += 1;
         }
         let (after, is_resuming) = (consumer.cursor.position.zxid, consumer.cursor.is_exact());

@@ -46,8 +46,8 @@ impl Shard {
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged write. Reads received in one loop
         // iteration share a barrier, because the pipeline sees it only after all of them have arrived.
-        let starts_feed = FeedSelection::has_opcode(op) && self.prepare_feed(conn);
-        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || starts_feed;
+        let feed_waits = FeedSelection::has_opcode(op) && self.prepare_feed(conn) && !self.has_feed_position(frame);
+        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || feed_waits;
         if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.iteration {
             conn.barrier_turn = self.iteration;
             self.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);

@@ -42,6 +42,8 @@ struct InternedAcl {
 pub(super) struct AclLists {
     /// `None` for a part without ACLs. Ids may be sparse.
     parts: Arc<Vec<Option<Arc<AclPart>>>>,
+    /// Above every id that has been used.
+    ids_end: u32,
 }
 
 impl AclLists {
@@ -66,6 +68,11 @@ impl AclLists {
         &self.listed(id.0).list
     }
 
+    /// Returns every ACL but the open one, or `None` if there may be more than `most`.
+    pub(super) fn closed(&self, most: u32) -> Option<impl Iterator<Item = &[Acl]>> {
+        (self.ids_end <= 1 + most).then(|| (1..self.ids_end).filter_map(|id| self.find(id)).map(|acl| &*acl.list))
+    }
+
     pub(super) fn share(&self, id: AclId) -> Arc<[Acl]> {
         self.listed(id.0).list.clone()
     }
@@ -76,6 +83,7 @@ impl AclLists {
     }
 
     fn set(&mut self, id: u32, list: Option<InternedAcl>) {
+        self.ids_end = self.ids_end.max(id.saturating_add(1));
         let (parts, part) = (Arc::make_mut(&mut self.parts), id as usize / ACLS_PER_PART);
         if parts.len() <= part {
             parts.resize(part + 1, None);

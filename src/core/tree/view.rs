@@ -149,6 +149,11 @@ impl TreeView {
         (id != AclId::OPEN).then(|| self.acls.share(id))
     }
 
+    /// Returns every ACL that a node may have except the open one, or `None` if there may be more than `most`.
+    pub(crate) fn closed_acls(&self, most: u32) -> Option<impl Iterator<Item = &[Acl]>> {
+        self.acls.closed(most)
+    }
+
     /// Returns the ACL for an id taken from a node or from a change of the last transaction.
     pub fn acl(&self, id: AclId) -> &[Acl] {
         self.acls.get(id)
