@@ -16,6 +16,9 @@ use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs simulated ensembles and checks their invariants.
 #[derive(Parser, Clone)]
 struct SimArgs {
