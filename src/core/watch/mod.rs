@@ -23,6 +23,7 @@ pub(crate) use filter::{ChangeSlots, FilterProbe};
 use recursive::LastSearch;
 
 use crate::conn_id::ConnId;
+use crate::id_map::IdMap;
 use crate::tree::index::SlotIndex;
 use crate::tree::slab::Slab;
 use falconer_wire::record::event;
@@ -159,17 +160,24 @@ impl Watchers {
         }
     }
 
-    /// Sets the connection's modes. 0 removes the connection.
-    fn set(&mut self, conn: u64, modes: u8) {
+    /// Sets the connection's modes, and returns the previous ones. 0 removes the connection.
+    fn set(&mut self, conn: u64, modes: u8) -> u8 {
         match self {
-            Watchers::One(one, old) if *one == conn || *old == 0 => (*one, *old) = (conn, modes),
-            Watchers::One(one, old) => *self = Watchers::Many(BTreeMap::from([(*one, *old), (conn, modes)])),
-            Watchers::Many(many) if modes != 0 => drop(many.insert(conn, modes)),
+            Watchers::One(one, old) if *one == conn || *old == 0 => {
+                *one = conn;
+                std::mem::replace(old, modes)
+            }
+            Watchers::One(one, old) => {
+                *self = Watchers::Many(BTreeMap::from([(*one, *old), (conn, modes)]));
+                0
+            }
+            Watchers::Many(many) if modes != 0 => many.insert(conn, modes).unwrap_or(0),
             Watchers::Many(many) => {
-                many.remove(&conn);
+                let old = many.remove(&conn).unwrap_or(0);
                 if let (1, Some((conn, modes))) = (many.len(), many.first_key_value()) {
                     *self = Watchers::One(*conn, *modes);
                 }
+                old
             }
         }
     }
@@ -259,7 +267,9 @@ pub struct Watches {
     keyed: DefaultHasher,
     paths: Slab<WatchedPath>,
     index: SlotIndex,
-    conns: BTreeMap<u64, ConnectionWatches>,
+    conns: IdMap<u64, ConnectionWatches>,
+    /// The keys of `conns`, for the reports that list them in order.
+    conn_order: BTreeSet<u64>,
     data: DataWatches,
     child_watches: usize,
     bytes: usize,
@@ -281,7 +291,8 @@ impl Watches {
             keyed,
             paths: Slab::new(),
             index: SlotIndex::new(),
-            conns: BTreeMap::new(),
+            conns: IdMap::default(),
+            conn_order: BTreeSet::new(),
             data: DataWatches::default(),
             child_watches: 0,
             bytes: 0,
@@ -303,7 +314,9 @@ impl Watches {
         };
         let at = self.find_or_add(path);
         let have = self.modes(at, conn.0);
-        self.set(at, conn.0, have | modes);
+        if modes & !have != 0 {
+            self.set(at, conn.0, have | modes);
+        }
         if modes & !have & RECURSIVE != 0 {
             self.add_anchor(path, conn.0);
         }
@@ -414,8 +427,7 @@ impl Watches {
     fn set(&mut self, at: u32, conn: u64, modes: u8) {
         self.last_search.invalidate();
         let watched = self.paths.get_mut(at);
-        let (old, bytes) = (watched.watchers.get(conn), watch_bytes(watched.path.len()));
-        watched.watchers.set(conn, modes);
+        let (old, bytes) = (watched.watchers.set(conn, modes), watch_bytes(watched.path.len()));
         self.summary.update(&watched.path, old, modes);
         self.count(at, conn, old, modes);
         let watching = self.conns.get_mut(&conn).expect("`count` inserted the connection");
@@ -426,6 +438,7 @@ impl Watches {
         }
         if watching.paths.is_empty() {
             self.conns.remove(&conn);
+            self.conn_order.remove(&conn);
         }
         if self.paths.get(at).watchers.is_empty() {
             let watched = self.paths.remove(at);
@@ -435,8 +448,10 @@ impl Watches {
     }
 
     fn count(&mut self, at: u32, conn: u64, old: u8, new: u8) {
-        let watching =
-            self.conns.entry(conn).or_insert_with(|| ConnectionWatches { caught_up_to: self.backlog.last, ..ConnectionWatches::default() });
+        let watching = self.conns.entry(conn).or_insert_with(|| {
+            self.conn_order.insert(conn);
+            ConnectionWatches { caught_up_to: self.backlog.last, ..ConnectionWatches::default() }
+        });
         let watched = self.paths.get_mut(at);
         watched.persistent = watched.persistent + u32::from(new & !ONE_SHOT != 0) - u32::from(old & !ONE_SHOT != 0);
         match (old & DATA_TABLE != 0, new & DATA_TABLE != 0) {
@@ -510,7 +525,7 @@ impl Watches {
     pub fn sample(&self, limit: usize) -> (usize, impl Iterator<Item = (ConnId, &str)>) {
         let all: usize = self.conns.values().map(|watching| watching.paths.len()).sum();
         let every = all.div_ceil(limit).max(1);
-        let watched = self.conns.iter().flat_map(|(conn, watching)| watching.paths.iter().map(|at| (ConnId(*conn), *at)));
+        let watched = self.conn_order.iter().flat_map(|conn| self.conns[conn].paths.iter().map(|at| (ConnId(*conn), *at)));
         (every, watched.step_by(every).map(|(conn, at)| (conn, &*self.paths.get(at).path)))
     }
 
@@ -532,8 +547,8 @@ impl Watches {
     /// Visits data watches in connection order, for `wchc` and `wchp`. Stops after about `bytes` of watches (see [`watch_bytes`]) and
     /// returns the cursor to resume from, or `None` at the end.
     pub fn for_each_data(&self, from: WatchTableCursor, mut bytes: usize, mut visit: impl FnMut(ConnId, &str)) -> Option<WatchTableCursor> {
-        for (&conn, watching) in self.conns.range(from.conn..) {
-            for &at in watching.paths.range(if conn == from.conn { from.at } else { 0 }..) {
+        for &conn in self.conn_order.range(from.conn..) {
+            for &at in self.conns[&conn].paths.range(if conn == from.conn { from.at } else { 0 }..) {
                 if bytes == 0 {
                     return Some(WatchTableCursor { conn, at });
                 }
