@@ -692,9 +692,9 @@ impl<'a> MultiOps<'a> {
         let start = *r;
         let (mut count, mut removes_subtree) = (0, false);
         loop {
-            while let Some(op) = NodeWrite::skip_in_multi(r) {
+            while let Some(op) = NodeWrite::skip_in_multi(r).map(|write| write.opcode).or_else(|| scan::skip_read_in_multi(r)) {
                 count += 1;
-                if !allowed(op.opcode) || count > ops_max {
+                if !allowed(op) || count > ops_max {
                     return Err(Malformed);
                 }
             }

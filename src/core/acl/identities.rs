@@ -7,6 +7,9 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+/// A test for equality rejects most identities by their length, so scanning this many is faster than a search.
+const SCANNED_IDENTITIES_MAX: usize = 4;
+
 /// All identities of one connection.
 #[derive(Default, Debug)]
 pub struct Identities {
@@ -86,6 +89,9 @@ impl Identities {
     }
 
     pub fn contain(&self, scheme: &str, id: &str) -> bool {
+        if self.list.len() <= SCANNED_IDENTITIES_MAX {
+            return self.list.iter().any(|own| own.id == id && own.scheme == scheme);
+        }
         self.sorted.binary_search_by_key(&(scheme, id), |at| key(&self.list[*at as usize])).is_ok()
     }
 }

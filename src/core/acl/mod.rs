@@ -14,6 +14,7 @@ use falconer_wire::record::{Acl, AuthId};
 use falconer_wire::txn::AclRef;
 use identities::Identities;
 use schemes::AuthSchemes;
+use smallvec::SmallVec;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -173,7 +174,7 @@ pub fn fix_acl<'a>(
     let mut fixed: Vec<AclRef<'a>> = Vec::new();
     let mut bytes = 0;
     // Kept sorted.
-    let mut seen: Vec<AclRef<'a>> = Vec::new();
+    let mut seen = SmallVec::<[AclRef<'a>; 4]>::new();
     for (count, entry) in requested.enumerate() {
         if count >= config.acl_entries_max.saturating_mul(DUPLICATE_FACTOR) {
             return Err(AclError::TooLong);

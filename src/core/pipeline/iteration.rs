@@ -34,6 +34,8 @@ const REQUESTS_PER_ITERATION: usize = 256;
 const REQUESTS_BEFORE_FIRST_WRITE: usize = 96;
 /// Requests whose nodes are prefetched together. More would not stay in the first-level cache until they are ordered.
 const REQUESTS_PER_PREFETCH: usize = 32;
+/// Such a group ends early once its multis have this many operations.
+const OPERATIONS_PER_PREFETCH: usize = 32;
 /// Compaction interval when idle. At this rate a million nodes are freed in about three seconds.
 const IDLE_COMPACTION_MS: u64 = 3;
 
@@ -67,8 +69,9 @@ struct SnapshotInProgress {
 pub struct Pipeline {
     pub(super) config: PipelineConfig,
     pub(super) tree: AppliedTree,
-    pub(super) sequencer: Sequencer,
-    pub(super) journal: Journal,
+    /// Boxed like `journal`, because the simulator moves the pipeline at every step.
+    pub(super) sequencer: Box<Sequencer>,
+    pub(super) journal: Box<Journal>,
     /// Journal effects not yet handled.
     journal_effects: Vec<log::JournalEffect>,
     pub(super) effects: VecDeque<PipelineEffect>,
@@ -99,8 +102,8 @@ impl Pipeline {
         Pipeline {
             config,
             tree,
-            sequencer,
-            journal,
+            sequencer: Box::new(sequencer),
+            journal: Box::new(journal),
             journal_effects: Vec::new(),
             effects: VecDeque::new(),
             shard_messages: VecDeque::new(),
@@ -319,28 +322,36 @@ impl Pipeline {
             return;
         }
         let is_log_idle = self.journal.ready() && self.sequencer.open_txns() == 0;
-        let groups = if is_log_idle { REQUESTS_BEFORE_FIRST_WRITE } else { REQUESTS_PER_ITERATION } / REQUESTS_PER_PREFETCH;
         for shard in 0..self.config.cores {
-            for _ in 0..groups {
-                if !self.sequencer.admits() || !self.take_group(inputs, shard, now) {
-                    break;
-                }
+            let mut left = if is_log_idle { REQUESTS_BEFORE_FIRST_WRITE } else { REQUESTS_PER_ITERATION };
+            while left > 0 && self.sequencer.admits() {
+                let count = self.prefetch_group(inputs, shard, left.min(REQUESTS_PER_PREFETCH));
+                left = if self.take_group(inputs, shard, count, now) { left - count } else { 0 };
             }
         }
     }
 
-    /// Orders up to [`REQUESTS_PER_PREFETCH`] requests of one shard, and returns whether there were that many.
-    fn take_group(&mut self, inputs: &mut impl PipelineInputs, shard: usize, now: ClockReading) -> bool {
-        let (Pipeline { sequencer, tree, .. }, mut count) = (self, REQUESTS_PER_PREFETCH);
-        if let Some(mut prefetch) = tree.view().prefetch().filter(|_| sequencer.proposes()) {
-            inputs.peek(shard, count, |record| {
-                if let (None, record) = ShardLookups::split(record)
-                    && let ToSequencer::Submit(submit) = ToSequencer::decode(record)
-                {
-                    prefetch.add_write(submit.opcode, submit.body);
-                }
-            });
-        }
+    /// Prefetches the nodes of up to `most` requests of one shard. Returns how many requests to order next.
+    fn prefetch_group(&self, inputs: &mut impl PipelineInputs, shard: usize, most: usize) -> usize {
+        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return most };
+        let (mut requests, mut operations) = (0, 0);
+        inputs.peek(shard, most, |record| {
+            if operations >= OPERATIONS_PER_PREFETCH {
+                return;
+            }
+            requests += 1;
+            if let (None, record) = ShardLookups::split(record)
+                && let ToSequencer::Submit(submit) = ToSequencer::decode(record)
+            {
+                operations += prefetch.add_write(submit.opcode, submit.body);
+            }
+        });
+        if operations >= OPERATIONS_PER_PREFETCH { requests } else { most }
+    }
+
+    /// Orders up to `count` requests of one shard, and returns whether there were that many.
+    fn take_group(&mut self, inputs: &mut impl PipelineInputs, shard: usize, mut count: usize, now: ClockReading) -> bool {
+        let Pipeline { sequencer, tree, .. } = self;
         inputs.requests(shard, count, |record| {
             let (lookups, record) = ShardLookups::split(record);
             sequencer.on_shard_record(shard as u16, &ToSequencer::decode(record), lookups.as_ref(), tree.view(), now.ms, now.wall_ms);

@@ -68,7 +68,13 @@ impl<'a> ShardLookups<'a> {
         out.extend_from_slice(&u64::from(WITH_LOOKUPS).to_le_bytes());
         out.extend_from_slice(&view.applied().0.to_le_bytes());
         match request {
-            Request::Multi(ops) => ops.iter().take(MULTI_OPS_MAX).for_each(|op| encode_change(view, &op, out)),
+            Request::Multi(ops) => {
+                let mut ahead = ops.node_writes();
+                for (index, op) in ops.iter().take(MULTI_OPS_MAX).enumerate() {
+                    view.prefetch_in_request(&mut ahead, index);
+                    encode_change(view, &op, out);
+                }
+            }
             change => encode_change(view, change, out),
         }
         let bytes = (out.len() - start - HEADER_BYTES) as u32;
@@ -84,6 +90,11 @@ impl<'a> ShardLookups<'a> {
         let word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
         let (changes, rest) = rest.split_at((word(0) >> 32) as usize);
         (Some(ShardLookups { as_of: Zxid(word(1)), changes }), rest)
+    }
+
+    /// Returns whether the shard has looked up every change of a multi with `count` of them.
+    pub(super) fn cover(&self, count: usize) -> bool {
+        !self.changes.is_empty() && count <= MULTI_OPS_MAX
     }
 
     /// Takes the lookups of the request's next change.
@@ -124,7 +135,7 @@ fn encode_change(view: &TreeView, change: &Request<'_>, out: &mut Vec<u8>) {
         Some(node.creates)
     };
     match look_up(parent) {
-        creates if is_sequential => look_up(creates.map(|creates| paths::sequential(path, creates)).as_deref()),
+        creates if is_sequential => look_up(creates.map(|creates| paths::sequential(String::new(), path, creates)).as_deref()),
         _ => look_up(Some(path)),
     };
 }

@@ -8,6 +8,7 @@ pub(crate) mod lookups;
 pub mod overlay;
 pub mod quota;
 pub(crate) mod removals;
+mod spare;
 
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
@@ -19,6 +20,7 @@ use crate::tree::{AclId, TreeView, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::TXN_GROWTH_BYTES_MAX;
+use falconer_wire::record::Acl;
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
 use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
@@ -229,6 +231,7 @@ pub struct Preparer {
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
     pub(crate) next_warning_ms: i64,
+    pub(crate) spare: spare::SpareBuffers,
 }
 
 impl Preparer {
@@ -391,7 +394,7 @@ impl Preparer {
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
-            true => Cow::Owned(paths::sequential(requested, parent.creates)),
+            true => Cow::Owned(paths::sequential(self.spare.take_path(), requested, parent.creates)),
             false => requested.clone(),
         };
         if !self.rules.is_valid_path(&path) {
@@ -420,8 +423,10 @@ impl Preparer {
         parent.num_children += 1;
         parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
+        // The parent keeps its ACL interned until this change is applied, and the child does from then on.
+        let is_inherited = acl.as_ref().is_some_and(|acl| is_same_acl(acl, parent.acl.list(context.state)));
+        let acl_view = if is_inherited { parent.acl.clone() } else { proposed_acl(&acl) };
         self.overlay.set_keyed(parent_key, context.zxid, Some(parent));
-        let acl_view = proposed_acl(&acl);
         let node = NodeView {
             version: 0,
             aversion: 0,
@@ -613,10 +618,14 @@ impl Preparer {
     fn multi<'r>(&mut self, context: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
-        let mut planned = Vec::with_capacity(ops.count);
-        let mut lookups = context.lookups;
+        let mut planned = self.spare.take_planned(ops.count);
+        let (mut lookups, mut ahead) = (context.lookups, ops.node_writes());
+        let prefetches = !lookups.cover(ops.count);
         let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX);
         let outcome = ops.iter().try_for_each(|request| {
+            if prefetches {
+                context.state.prefetch_in_request(&mut ahead, planned.len());
+            }
             let change = self.change_with(context, &as_in_multi(request), &lookups.next_change())?;
             bytes += change.bytes_max();
             self.weight_removed += change.weight_removed();
@@ -702,8 +711,12 @@ fn as_in_multi(request: Request<'_>) -> Request<'_> {
 
 fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
     let Some(list) = acl else { return AclView::Interned(AclId::OPEN) };
-    let owned = list.iter().map(|a| falconer_wire::record::Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
+    let owned = list.iter().map(|a| Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
     AclView::Proposed(Arc::from_iter(owned))
+}
+
+fn is_same_acl(new: &[AclRef<'_>], stored: &[Acl]) -> bool {
+    new.iter().map(|a| (a.perms as i32, a.scheme, a.id)).eq(stored.iter().map(|a| (a.perms, &*a.scheme, &*a.id)))
 }
 
 /// Returns whether an owner value is a session rather than a container or TTL marker.

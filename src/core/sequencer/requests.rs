@@ -278,8 +278,11 @@ impl Sequencer {
         if let Some(lookups) = lookups {
             self.prepare.offer_lookups(&mut context, *lookups);
         }
-        let decision = self.prepare.decide(&context, &request);
-        self.proposals.push(&Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: decision.op() }, &self.zab);
+        let mut decision = self.prepare.decide(&context, &request);
+        let mut txn = Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: self.prepare.spare.op(&decision) };
+        self.proposals.push(&txn, &self.zab);
+        self.prepare.spare.recycle_op(&mut txn.op);
+        self.prepare.spare.recycle(&mut decision);
     }
 
     /// Logs the client's address and user when due, so that the history shows the author of each write.

@@ -59,10 +59,13 @@ impl ChildListCache {
         !self.names.is_empty() && self.pzxid == pzxid && self.path == path
     }
 
+    /// Most lists are requested once, so only the second request in a row copies one.
     fn replace(&mut self, path: &str, pzxid: i64, names: &[u8]) {
-        path.clone_into(&mut self.path);
-        names.clone_into(&mut self.names);
-        self.pzxid = pzxid;
+        self.names.clear();
+        if std::mem::replace(&mut self.pzxid, pzxid) == pzxid {
+            path.clone_into(&mut self.path);
+            self.names.extend_from_slice(names);
+        }
     }
 }
 
@@ -151,7 +154,9 @@ impl<'a> ReadContext<'a> {
             return AfterRead::TooManyWatches(limit);
         }
         if let Request::SetWatches(set) | Request::SetWatches2(set) = &request {
-            set.iter().for_each(|(list, path)| self.restore_watch(list, &path, set.relative_zxid, out, denied));
+            for (list, path) in self.state.prefetching(set.iter(), |(_, path)| path) {
+                self.restore_watch(list, &path, set.relative_zxid, out, denied);
+            }
         }
         let mark = response::begin_reply(out, xid, zxid, Code::OK);
         match self.body(keeper, &request, out, denied) {
@@ -358,7 +363,7 @@ impl<'a> ReadContext<'a> {
         denied: &mut DeniedReads,
     ) -> ReadResult {
         let (mark, mut dropped_bytes, bytes_max) = (out.len(), 0, self.bounds.multi_read_bytes_max());
-        for (done, op) in (0..).zip(ops) {
+        for (done, op) in (0..).zip(self.state.prefetching(ops, ReadOp::path)) {
             let start = out.len();
             let (kept, wasted) = (start - mark, self.work(dropped_bytes) - done * cost::REQUEST);
             // Results are sized in advance only once the response is large, which ordinary requests never reach.

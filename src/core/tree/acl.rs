@@ -100,6 +100,8 @@ pub(super) struct AclTable {
     /// ACL ids by keyed content hash.
     by_content: SlotIndex,
     key: u64,
+    /// The id that was interned last, which is probably needed next. It may have been freed or reused.
+    last: AclId,
     /// ACLs whose reference count reached zero. They may have been referenced again since.
     unused: Vec<u32>,
     /// Memory used by all ACLs, as estimated by [`list_bytes`].
@@ -143,7 +145,15 @@ fn content_hash<'a>(entries: impl Iterator<Item = AclEntryRef<'a>>, key: u64) ->
 impl AclTable {
     /// Creates a table that holds only the open ACL. `key` must be random and secret.
     pub(super) fn new(lists: &mut AclLists, key: u64) -> AclTable {
-        let mut table = AclTable { refs: Slab::new(), by_content: SlotIndex::new(), key, unused: Vec::new(), bytes: 0, allowance_bytes: 0 };
+        let mut table = AclTable {
+            refs: Slab::new(),
+            by_content: SlotIndex::new(),
+            key,
+            last: AclId::OPEN,
+            unused: Vec::new(),
+            bytes: 0,
+            allowance_bytes: 0,
+        };
         let open = table.intern(lists, [(PERMS_ALL, "world", "anyone")].into_iter());
         assert_eq!(open, AclId::OPEN);
         table
@@ -151,6 +161,9 @@ impl AclTable {
 
     /// Returns the id of this ACL, interning it if necessary, and adds a reference.
     pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = AclEntryRef<'a>> + Clone) -> AclId {
+        if lists.find(self.last.0).is_some_and(|last| is_list(&last.list, entries.clone())) {
+            return self.add_ref(self.last);
+        }
         let keyed_hash = content_hash(entries.clone(), self.key) as u32;
         let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
         let id = match self.by_content.find(keyed_hash, same) {
@@ -162,7 +175,8 @@ impl AclTable {
                 id
             }
         };
-        self.add_ref(AclId(id))
+        self.last = AclId(id);
+        self.add_ref(self.last)
     }
 
     fn list(&mut self, lists: &mut AclLists, id: u32, list: Arc<[Acl]>, keyed_hash: u32) {

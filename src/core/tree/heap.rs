@@ -68,6 +68,8 @@ const FREED_AHEAD: usize = 12;
 const RECENT_WORDS_MAX: usize = if cfg!(asan) { 0 } else { 16 * CHUNK_WORDS };
 /// Prefetch distance, in slots of one size class, while reusing them.
 const REUSED_AHEAD: usize = 2;
+/// Even a prefetch waits for a TLB miss. Touching this many slots at once lets their misses overlap.
+const REUSED_TOGETHER: usize = 8;
 /// End of a chunk's free list.
 const NO_SLOT: u16 = u16::MAX;
 
@@ -350,6 +352,10 @@ impl Heap {
         let handle = match recent.pop() {
             Some(handle) => {
                 let ahead = recent.get(recent.len().wrapping_sub(REUSED_AHEAD)).copied().unwrap_or(handle);
+                if recent.len().is_multiple_of(REUSED_TOGETHER) {
+                    let group = recent.iter().rev().skip(REUSED_AHEAD + 1).take(REUSED_TOGETHER);
+                    group.for_each(|slot| prefetch::line_for_write(self.region.base.wrapping_add(slot.0 as usize).cast()));
+                }
                 // Five addresses that span the slot need no branch on its size.
                 (0..5).for_each(|part| self.mem().prefetch_for_write(HeapHandle(ahead.0 + (part * (stride / 4)) as u64), 1));
                 self.recent_words -= stride;

@@ -5,11 +5,12 @@
 
 use super::apply::{ApplyResult, MISSING};
 use super::block::NONE;
+use super::heap::HeapHandle;
 use super::nodes::{NodeExtra, NodeLocation};
 use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::view::MEMBERSHIP_VERSION;
-use super::{ChangePath, TreeState};
+use super::{ChangePath, TreeState, quota};
 use falconer_wire::txn::ArchivedChange;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
@@ -28,18 +29,28 @@ struct NodeShape {
     /// The numbers that the node and its parent have had since before the multi, or [`NONE`].
     number: u32,
     parent: u32,
+    /// The block of a node without a number, until a change of the node or of a child may have moved it.
+    handle: HeapHandle,
 }
 
 impl NodeShape {
     #[inline]
     fn at(state: &TreeState, location: NodeLocation) -> NodeShape {
         let node = state.node(location.handle);
-        NodeShape::of(node.node().number(), node.node().parent(), &node.extra().unwrap_or_default())
+        let shape = NodeShape::of(node.node().number(), node.node().parent(), &node.extra().unwrap_or_default());
+        if shape.number == NONE { NodeShape { handle: location.handle, ..shape } } else { shape }
     }
 
     #[inline]
     fn of(number: u32, parent: u32, record: &NodeExtra) -> NodeShape {
-        NodeShape { is_ephemeral: session_of(record.owner).is_some(), creates: record.creates, children: record.count, number, parent }
+        NodeShape {
+            is_ephemeral: session_of(record.owner).is_some(),
+            creates: record.creates,
+            children: record.count,
+            number,
+            parent,
+            handle: HeapHandle::NONE,
+        }
     }
 }
 
@@ -78,20 +89,23 @@ struct MultiCheck<'s, 't> {
 }
 
 impl TreeState {
-    /// Returns the reason why a change could not be applied after those before it. Otherwise notes the parents' numbers in `paths`.
+    /// Returns the reason why a change could not be applied after those before it. Otherwise notes what it has found in `paths`.
     pub(super) fn check_multi(&self, changes: &[ArchivedChange<'_>], paths: &mut [ChangePath<'_>]) -> ApplyResult<()> {
         let mut check = MultiCheck { state: self, nodes: SmallVec::new(), index: HashTable::new(), deleted: None };
         for (index, change) in changes.iter().enumerate() {
             self.prefetch_in_multi(paths, index);
-            paths[index].parent_number = check.change(change, &paths[index])?;
+            let path = &mut paths[index];
+            let (parent, handle) = check.change(change, path)?;
+            // Any earlier change may move a quota's stats node.
+            (path.parent_number, path.handle) = (parent, if quota::is_stats(path.node.path) { HeapHandle::NONE } else { handle });
         }
         Ok(())
     }
 }
 
 impl<'t> MultiCheck<'_, 't> {
-    /// Returns the [`NodeShape::parent`] of the changed node.
-    fn change(&mut self, change: &ArchivedChange<'_>, path: &ChangePath<'t>) -> ApplyResult<u32> {
+    /// Returns the [`NodeShape::parent`] and [`NodeShape::handle`] of the changed node.
+    fn change(&mut self, change: &ArchivedChange<'_>, path: &ChangePath<'t>) -> ApplyResult<(u32, HeapHandle)> {
         match change {
             ArchivedChange::Create { owner, parent_creates, .. } => self.create(path, owner.to_native(), parent_creates.to_native()),
             ArchivedChange::Delete { .. } => self.delete(path, false),
@@ -99,8 +113,11 @@ impl<'t> MultiCheck<'_, 't> {
             ArchivedChange::SetData { path, version, .. } if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG => {
                 Err("setData uses the version reserved for the membership")
             }
-            ArchivedChange::SetData { .. } | ArchivedChange::SetAcl { .. } => Ok(self.node(path, NONE).ok_or(MISSING)?.parent),
-            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => Ok(NONE),
+            ArchivedChange::SetData { .. } | ArchivedChange::SetAcl { .. } => {
+                let node = self.node(path, NONE).as_mut().ok_or(MISSING)?;
+                Ok((node.parent, std::mem::take(&mut node.handle)))
+            }
+            ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => Ok((NONE, HeapHandle::NONE)),
         }
     }
 
@@ -144,35 +161,35 @@ impl<'t> MultiCheck<'_, 't> {
         self.entry(path.parent, look_up).as_mut().ok_or(MISSING)
     }
 
-    fn create(&mut self, path: &ChangePath<'t>, owner: i64, creates: u32) -> ApplyResult<u32> {
+    fn create(&mut self, path: &ChangePath<'t>, owner: i64, creates: u32) -> ApplyResult<(u32, HeapHandle)> {
         let (session, state, parent) = (session_of(owner), self.state, self.parent(path)?);
         match () {
             () if parent.is_ephemeral => return Err("parent is ephemeral"),
             () if creates != parent.creates.wrapping_add(1) => return Err("parent's child creation count does not match"),
             () if session.is_some_and(|id| state.session(id).is_none()) => return Err("session does not exist"),
-            () => (parent.creates, parent.children) = (creates, parent.children + 1),
+            () => (parent.creates, parent.children, parent.handle) = (creates, parent.children + 1, HeapHandle::NONE),
         }
         let parent = parent.number;
-        match self.node(path, parent).replace(NodeShape { is_ephemeral: session.is_some(), creates: 0, children: 0, number: NONE, parent })
-        {
+        match self.node(path, parent).replace(NodeShape::of(NONE, parent, &NodeExtra { owner, ..NodeExtra::default() })) {
             Some(_) => Err("node already exists"),
-            None => Ok(parent),
+            None => Ok((parent, HeapHandle::NONE)),
         }
     }
 
-    fn delete(&mut self, path: &ChangePath<'t>, is_recursive: bool) -> ApplyResult<u32> {
+    fn delete(&mut self, path: &ChangePath<'t>, is_recursive: bool) -> ApplyResult<(u32, HeapHandle)> {
         if path::is_special(path.node.path) {
             return Err("system node cannot be deleted");
         }
         let parent = self.parent(path)?;
         parent.children = parent.children.checked_sub(1).ok_or(MISSING)?;
         let parent = parent.number;
-        match self.node(path, parent).take().ok_or(MISSING)?.children {
+        let node = self.node(path, parent).take().ok_or(MISSING)?;
+        match node.children {
             0 => {}
             _ if is_recursive => self.clear_below(path.node.path),
             _ => return Err("node has children"),
         }
-        Ok(parent)
+        Ok((parent, node.handle))
     }
 
     fn clear_below(&mut self, top: &'t str) {
@@ -232,6 +249,17 @@ mod tests {
         let round = |creates| [create("/a", creates), create("/a/b", 1), OwnedChange::DeleteTree { path: "/a".into() }];
         assert!(!apply(&mut state, &OwnedOp::Multi((first..first + 3).flat_map(round).collect())));
         assert!(state.find("/a").is_none());
+    }
+
+    #[test]
+    fn a_multi_finds_the_stats_node_that_its_earlier_change_has_moved() {
+        let create =
+            |(path, parent_creates): (&str, u32)| OwnedChange::Create { path: path.into(), data: None, acl: 0, owner: 0, parent_creates };
+        let (mut state, stats) = (TreeState::new(true), "/zookeeper/quota/a/zookeeper_stats");
+        let nodes = [("/a", 1), ("/zookeeper/quota/a", 1), ("/zookeeper/quota/a/zookeeper_limits", 1), (stats, 2)];
+        assert!(!apply(&mut state, &OwnedOp::Multi(nodes.map(create).into())));
+        assert!(!apply(&mut state, &OwnedOp::Multi(vec![create(("/a/b", 1)), OwnedChange::Delete { path: stats.into() }])));
+        assert_eq!((state.find(stats).is_some(), state.scrub()), (false, Ok(())));
     }
 
     /// The oracle is a second tree that applies the same changes one at a time.

@@ -26,6 +26,10 @@ pub(super) const ROOT: u32 = 0;
 pub(super) const BUSY_PARENT_CHANGES: u32 = if cfg!(test) { 2 } else { 32 };
 /// A longer path is never stored.
 const STORED_PATH_BYTES_MAX: usize = 1024;
+/// The records and blocks of this many parents fill a second-level cache. Unit tests must exceed it too.
+const CACHED_PARENTS_MAX: u32 = if cfg!(test) { 2 } else { 8192 };
+/// Ancestors further up are shared by many nodes, and therefore cached.
+const PREFETCHED_LEVELS: usize = 3;
 
 /// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
 #[inline(always)]
@@ -139,8 +143,33 @@ impl NodeStore {
     }
 
     /// Like [`NodeStore::prefetch`], for nodes that are about to change.
-    pub(super) fn prefetch_changed(&self, mem: HeapRef<'_>, keys: &[u64]) {
-        self.index.prefetch::<true>(mem, keys);
+    pub(super) fn prefetch_changed(&self, mem: HeapRef<'_>, keys: &[u64]) -> [HeapHandle; TOGETHER] {
+        self.index.prefetch::<true>(mem, keys)
+    }
+
+    /// Returns whether the tree has too many parents to keep them in the CPU cache.
+    pub(super) fn has_cold_parents(&self) -> bool {
+        self.numbers() >= CACHED_PARENTS_MAX
+    }
+
+    /// Prefetches the ancestors that [`NodeStore::is_at`] reads for these nodes.
+    #[inline]
+    pub(super) fn prefetch_lineages(&self, mem: HeapRef<'_>, nodes: &[HeapHandle]) {
+        if !self.has_cold_parents() {
+            return;
+        }
+        let mut nodes: SmallVec<[HeapHandle; TOGETHER]> = nodes.iter().copied().filter(|node| !node.is_none()).collect();
+        for _ in 0..PREFETCHED_LEVELS {
+            let blocks = nodes.drain(..).map(|node| NodeBlock::at(mem, node));
+            let mut parents: SmallVec<[u32; TOGETHER]> = blocks.filter(|node| !is_path(node.label())).map(NodeBlock::parent).collect();
+            parents.dedup();
+            if parents.len() < 2 {
+                return;
+            }
+            self.extras.prefetch(mem, &parents);
+            nodes.extend(parents.iter().map(|parent| self.numbered(mem, *parent)));
+            nodes.iter().for_each(|node| mem.prefetch(*node, 2));
+        }
     }
 
     /// Prefetches the records of up to [`TOGETHER`] numbered nodes.

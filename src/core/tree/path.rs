@@ -106,13 +106,14 @@ pub fn sequential_suffix(creates: i32) -> String {
     format!("{creates:010}")
 }
 
-/// Returns the path of a sequential node: `prefix` and the parent's number of child creations in ten digits.
-pub(crate) fn sequential(prefix: &str, mut creates: u32) -> String {
+/// Returns the path of a sequential node: `prefix` and the parent's number of child creations in ten digits. Overwrites `path`.
+pub(crate) fn sequential(mut path: String, prefix: &str, mut creates: u32) -> String {
     let mut digits = [b'0'; 10];
     for digit in digits.iter_mut().rev() {
         (*digit, creates) = (b'0' + (creates % 10) as u8, creates / 10);
     }
-    let mut path = String::with_capacity(prefix.len() + digits.len());
+    path.clear();
+    path.reserve(prefix.len() + digits.len());
     path.push_str(prefix);
     path.push_str(text::of(&digits).expect("digits are ASCII"));
     path
@@ -148,7 +149,7 @@ mod tests {
 
     #[test]
     fn suffixes_look_like_javas() {
-        assert_eq!([42, u32::MAX].map(|creates| sequential("/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
+        assert_eq!([42, u32::MAX].map(|creates| sequential("old".into(), "/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
         assert_eq!(
             [0, 42, i32::MAX, -1, i32::MIN].map(sequential_suffix),
             ["0000000000", "0000000042", "2147483647", "-000000001", "-2147483648"]

@@ -29,6 +29,32 @@ impl TreeView {
     pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
         (self.node_count() >= NODES_MIN).then(|| PathPrefetcher { view: self, keys: [0; TOGETHER], len: 0, parents: 0, last_parent: 0 })
     }
+
+    /// Returns the `items` unchanged, and prefetches the nodes at their paths one group at a time.
+    #[inline]
+    pub(crate) fn prefetching<T>(&self, items: impl Iterator<Item = T>, path: impl Fn(&T) -> &str) -> impl Iterator<Item = T> {
+        let (mut items, mut group, mut next) = (items.fuse(), [const { None }; TOGETHER], TOGETHER);
+        std::iter::from_fn(move || {
+            if next == TOGETHER {
+                let Some(mut prefetch) = self.prefetch() else { return items.next() };
+                group.iter_mut().zip(&mut items).for_each(|(slot, item)| prefetch.add(path(slot.insert(item)).as_bytes()));
+                next = 0;
+            }
+            next += 1;
+            group[next - 1].take()
+        })
+    }
+
+    /// Call before each operation of a multi is validated. Continues where [`PathPrefetcher::add_write`] has stopped.
+    #[inline]
+    pub(crate) fn prefetch_in_request<'r>(&self, writes: &mut impl Iterator<Item = NodeWrite<'r>>, index: usize) {
+        if index > 0
+            && index.is_multiple_of(TOGETHER)
+            && let Some(mut prefetch) = self.prefetch()
+        {
+            prefetch.add_group(writes.skip(if index == TOGETHER { TOGETHER } else { 0 }));
+        }
+    }
 }
 
 impl PathPrefetcher<'_> {
@@ -38,10 +64,18 @@ impl PathPrefetcher<'_> {
         self.add_key(self.view.root.nodes.key(path));
     }
 
-    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in the cache.
+    /// Adds the nodes that validating a request reads. Only the start of a long multi would stay in the cache. Returns the number of
+    /// operations that it covers.
     #[inline]
-    pub(crate) fn add_write(&mut self, op: i32, body: &[u8]) {
-        for write in NodeWrite::all(op, body).take(TOGETHER) {
+    pub(crate) fn add_write(&mut self, op: i32, body: &[u8]) -> usize {
+        self.add_group(NodeWrite::all(op, body))
+    }
+
+    #[inline]
+    fn add_group<'r>(&mut self, writes: impl Iterator<Item = NodeWrite<'r>>) -> usize {
+        let mut count = 0;
+        for write in writes.take(TOGETHER) {
+            count += 1;
             if !write.is_sequential {
                 self.add(write.path);
             }
@@ -53,6 +87,7 @@ impl PathPrefetcher<'_> {
                 }
             }
         }
+        count
     }
 
     #[inline]
@@ -73,6 +108,7 @@ impl PathPrefetcher<'_> {
                 let numbers = found.iter().filter(|node| !node.is_none()).map(|node| NodeBlock::at(mem, *node).number());
                 nodes.prefetch_records(mem, &numbers.filter(|number| *number != NONE).collect::<SmallVec<[u32; TOGETHER]>>());
             }
+            nodes.prefetch_lineages(mem, &found);
         }
     }
 }
@@ -151,7 +187,7 @@ impl TreeState {
             }
         }
         nodes.prefetch_records(mem, &numbers[..parents]);
-        nodes.prefetch_changed(mem, &keys[..paths.len()]);
+        nodes.prefetch_lineages(mem, &nodes.prefetch_changed(mem, &keys[..paths.len()]));
         let mut lists = 0;
         for (at, number) in numbers[..parents].iter().enumerate() {
             let record = nodes.record(mem, *number);
@@ -191,5 +227,25 @@ impl<'p, I: Iterator<Item = Option<&'p str>>> ChangePrefetcher<I> {
             }
         }
         self.position += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::model::{OwnedChange, OwnedOp, batch_of};
+    use super::*;
+    use falconer_wire::zxid::Zxid;
+
+    #[test]
+    fn prefetching_returns_every_item_in_order() {
+        let create = |path, parent_creates| OwnedChange::Create { path, data: None, acl: 0, owner: 0, parent_creates };
+        let changes = (1..=NODES_MIN as u32 / 2).flat_map(|n| [create(format!("/{n}"), n), create(format!("/{n}/a"), 1)]);
+        let (mut state, batch) = (TreeState::new(false), batch_of(Zxid::new(1, 1), &OwnedOp::Multi(changes.collect())));
+        batch.txns().for_each(|txn| state.apply(txn, &mut Default::default(), Default::default()));
+        assert!(state.prefetch().is_some());
+        for count in [0, 1, TOGETHER, TOGETHER + 1, 3 * TOGETHER - 1] {
+            let paths = (0..count).map(|n| format!("/{n}/a"));
+            assert!(state.prefetching(paths.clone(), String::as_str).eq(paths));
+        }
     }
 }

@@ -8,6 +8,7 @@ use super::block::{NONE, NodeBlock, is_path};
 use super::nodes::ROOT;
 use super::path::HashedPath;
 use super::snapshot::IdSet;
+use super::trie::TOGETHER;
 use super::{NodeRef, TreeView, digest};
 use falconer_wire::{mutant, text};
 use smallvec::SmallVec;
@@ -61,8 +62,12 @@ impl TreeScrub {
 
     /// Verifies the part of the tree at `at`, and returns the start of the next part. See [`TreeView::part`].
     pub(super) fn part(&mut self, view: &TreeView, at: u64) -> Result<Option<u64>, TreeDamage> {
-        let (mut nodes, next) = view.part(at);
-        nodes.try_for_each(|node| self.node(view, node)).map(|()| next)
+        let (nodes, next) = view.part(at);
+        for group in SmallVec::<[NodeRef<'_>; 64]>::from_iter(nodes).chunks(TOGETHER) {
+            prefetch_parents(view, group);
+            group.iter().try_for_each(|node| self.node(view, *node))?;
+        }
+        Ok(next)
     }
 
     /// Verifies the sessions and the totals. Call after the last part.
@@ -105,6 +110,25 @@ impl TreeScrub {
             self.names = self.names.wrapping_sub(name_hash(block.number(), name));
         }
         Ok(())
+    }
+}
+
+/// Prefetches the parents and grandparents that [`write_path`] reads. Like that function, it trusts no number.
+fn prefetch_parents(view: &TreeView, group: &[NodeRef<'_>]) {
+    let (nodes, mem) = (&view.root.nodes, view.reader.mem());
+    if !nodes.has_cold_parents() {
+        return;
+    }
+    let blocks = group.iter().map(|node| node.node()).filter(|block| block.is_well_formed());
+    let mut numbers: SmallVec<[u32; TOGETHER]> = blocks.map(NodeBlock::parent).collect();
+    for _ in 0..2 {
+        numbers.retain(|number| *number < nodes.numbers());
+        nodes.prefetch_records(mem, &numbers);
+        for number in &mut numbers {
+            let record = nodes.record(mem, *number);
+            mem.prefetch(record.node, 2);
+            *number = record.parent;
+        }
     }
 }
 

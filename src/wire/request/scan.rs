@@ -1,4 +1,4 @@
-//! Finds the paths of common writes without decoding them.
+//! Finds or skips common operations without decoding them.
 
 use super::{AclList, MultiOps, opcode};
 use crate::create_mode::CreateMode;
@@ -50,6 +50,15 @@ impl<'a> NodeWrite<'a> {
     pub fn changes_parent(&self) -> bool {
         !matches!(self.opcode, opcode::SET_DATA | opcode::CHECK)
     }
+}
+
+/// Like [`NodeWrite::skip_in_multi`], for a getData, getChildren or exists. Returns its opcode.
+#[inline(always)]
+pub(super) fn skip_read_in_multi(r: &mut JuteReader<'_>) -> Option<i32> {
+    let mut after = *r;
+    let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else { return None };
+    let (_path, _watch) = (after.buffer().ok()??, after.bool().ok()?);
+    matches!(op, opcode::GET_DATA | opcode::GET_CHILDREN | opcode::EXISTS).then_some(op).inspect(|_| *r = after)
 }
 
 impl<'a> MultiOps<'a> {
