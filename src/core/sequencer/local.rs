@@ -159,7 +159,7 @@ impl LocalSessions {
         if submit.opcode != op::ATTACH_SESSION && !session.owner.is_connection_of(origin) {
             return None;
         }
-        if submit.opcode != op::ATTACH_SESSION {
+        if submit.opcode != op::ATTACH_SESSION && submit.sequence != Origin::NO_REQUEST {
             session.owner.sequence = submit.sequence;
         }
         let makes_ephemeral = || Request::decode(submit.opcode, submit.body).is_ok_and(|request| request.makes_ephemeral());

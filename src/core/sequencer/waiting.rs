@@ -6,6 +6,7 @@ use crate::acl::identities::Identities;
 use crate::handoff::message::{SubmitRequest, ToSequencer, op};
 use crate::id_map::IdMap;
 use falconer_wire::extension::opcode::LEAD;
+use falconer_wire::txn::Origin;
 use falconer_wire::version::RELAYS;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -183,10 +184,12 @@ impl ForwardedRequests {
         assert_eq!(self.bytes, self.requests.values().map(|request| request.record.len()).sum::<usize>());
     }
 
-    /// Records a request, keyed by shard, connection and sequence number.
+    /// Records a request, keyed by shard, connection and sequence number. All marks have the same number, so only a connection's last one
+    /// is kept.
     pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, ids: Option<Arc<Identities>>) {
         self.bytes += record.len();
-        self.requests.insert((shard, conn, sequence), ForwardedRequest { number: self.next_number, sequence, record, ids, crashes: 0 });
+        let request = ForwardedRequest { number: self.next_number, sequence, record, ids, crashes: 0 };
+        self.bytes -= self.requests.insert((shard, conn, sequence), request).map_or(0, |replaced| replaced.record.len());
         self.next_number += 1;
     }
 
@@ -273,7 +276,9 @@ impl UndecidedRequests {
     pub fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
         let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else { return Vec::new() };
         let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else { return Vec::new() };
-        let before = requests.drain(..=at).take(at).map(|sent| (sent.sequence, sent.record)).collect();
+        // A transaction without a request may be an earlier mark or a session's upgrade, so it says nothing about other requests.
+        let first = if sequence == Origin::NO_REQUEST { at } else { 0 };
+        let before = requests.drain(first..=at).take(at - first).map(|sent| (sent.sequence, sent.record)).collect();
         if requests.is_empty() {
             self.by_conn.remove(&(shard, conn));
         }
@@ -309,6 +314,16 @@ mod tests {
         assert_eq!(forwarded.bytes(), 50);
         forwarded.clear();
         assert!(forwarded.is_empty() && forwarded.bytes() == 0);
+    }
+
+    #[test]
+    fn a_mark_in_the_history_does_not_fail_the_write_before_another_mark() {
+        let (mut forwarded, mut undecided) = (ForwardedRequests::default(), UndecidedRequests::default());
+        [Origin::NO_REQUEST, 1, Origin::NO_REQUEST].into_iter().for_each(|sequence| forwarded.sent(0, 7, sequence, vec![0; 10], None));
+        forwarded.assert_invariants();
+        undecided.add(&mut forwarded);
+        assert!(undecided.found(0, 7, Origin::NO_REQUEST).is_empty() && !undecided.is_empty());
+        assert!(undecided.found(0, 7, 1).is_empty() && undecided.is_empty());
     }
 
     #[test]
