@@ -114,10 +114,12 @@ fn operations(body: &mut String, report: &Report) {
 
 fn threads(body: &mut String, report: &Report) {
     let percent = |value: f64| format!("{value:.0} %");
-    let mut rows = vec![["thread", "busy", "waiting for a core"].map(String::from).to_vec()];
+    let mut rows = vec![["thread", "utilization", "running", "waiting for a core"].map(String::from).to_vec()];
     let loads = report.server_utilization.iter();
-    rows.extend(loads.map(|thread| vec![report.thread_label(thread), percent(thread.busy_percent), percent(thread.waiting_percent)]));
-    rows.extend(report.server_log.iter().map(|log| vec!["log writes".into(), percent(log.busy_percent), String::new()]));
+    rows.extend(loads.map(|thread| {
+        vec![report.thread_label(thread), percent(thread.percent()), percent(thread.busy_percent), percent(thread.waiting_percent)]
+    }));
+    rows.extend(report.server_log.iter().map(|log| vec!["log writes".into(), percent(log.busy_percent), String::new(), String::new()]));
     if rows.len() > 1 {
         section(body, "Server utilization", &table(&rows));
     }

@@ -38,6 +38,10 @@ fn growth(metrics: &MetricPairs, names: [&str; 2]) -> Option<f64> {
     names.into_iter().find_map(|name| metrics.get(name)).map(|(start, end)| end - start).filter(|growth| *growth >= 0.0)
 }
 
+fn address_of(endpoint: &str) -> String {
+    endpoint.trim_end_matches("/metrics").into()
+}
+
 fn elapsed_ms(metrics: &MetricPairs) -> Option<f64> {
     growth(metrics, ["zk_uptime", "uptime"]).filter(|ms| *ms > 0.0)
 }
@@ -54,7 +58,7 @@ pub fn threads(endpoints: &BTreeMap<String, MetricPairs>) -> Vec<ThreadUtilizati
                 Some((growth(metrics, [&names[0], &names[1]])? / elapsed_ms(metrics)? / 10.0).min(100.0))
             };
             let (busy_percent, waiting_percent) = (percent("thread_busy_us")?, percent("thread_cpu_wait_us")?);
-            Some(ThreadUtilization { server: server.clone(), name: name.into(), busy_percent, waiting_percent })
+            Some(ThreadUtilization { server: address_of(server), name: name.into(), busy_percent, waiting_percent })
         }));
     }
     all.sort_by(|a, b| b.percent().total_cmp(&a.percent()));
@@ -67,7 +71,7 @@ pub fn busiest_log(endpoints: &BTreeMap<String, MetricPairs>) -> Option<LogUtili
         let busy_ms = growth(metrics, ["zk_sum_fsynctime", "fsynctime_sum"])?;
         let writes = growth(metrics, ["zk_cnt_fsynctime", "fsynctime_count"]).filter(|writes| *writes > 0.0)?;
         let busy_percent = (100.0 * busy_ms / elapsed_ms(metrics)?).min(100.0);
-        Some(LogUtilization { server: server.clone(), busy_percent, write_us: 1000.0 * busy_ms / writes })
+        Some(LogUtilization { server: address_of(server), busy_percent, write_us: 1000.0 * busy_ms / writes })
     };
     endpoints.iter().filter_map(log).max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent))
 }
