@@ -125,6 +125,10 @@ def instructions(bench: Bench) -> Rounds:
             subprocess.run(["vgdb", f"--vgdb-prefix={server.directory}/vgdb", order], check=True, capture_output=True, timeout=60)
 
         def count(consumer: Service = None) -> float:
+            """The server's periodic work falls into some counts."""
+            return min(count_once(consumer) for _ in range(3))
+
+        def count_once(consumer: Service) -> float:
             with connect(server) as writer:
                 for order, batches in (("zero", 20), ("dump", 200)):
                     for _ in range(batches):

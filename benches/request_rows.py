@@ -76,6 +76,19 @@ def idle_watchers(bench: Bench) -> Rounds:
     return bench.in_turn(BUILDS, lambda name: with_variant(title, cost(name, 0), variant, cost(name, 64)))
 
 
+def shared_shard(bench: Bench) -> Rounds:
+    """Bounds what moving a connection to an idle shard could gain."""
+    def rate(name: str, load: Load, shards: int) -> float:
+        profile = bench.toml_file(f"shards-{shards}", f'[threads]\nshards = {shards}\npipeline = "dedicated"\npinning = "none"\n')
+        return float(bench.run(name, dataclasses.replace(load, connections=2, outstanding=64), ["--profile", profile])["ops_per_s"])
+
+    def measure(name: str) -> Values:
+        return {f"{title}: rate of two sessions on two shards, as a multiple of one shard": rate(name, load, 2) / rate(name, load, 1)
+                for title, load, _ in (LOADS["insert"], LOADS["get"])}
+
+    return bench.in_turn([THIS], measure)
+
+
 def epoll(bench: Bench) -> Rounds:
     def measure(name: str) -> Values:
         on_uring, on_epoll = (cpu_us(bench.run(name, SETS, ["--runtime", runtime], cpus=ONE_CPU)) for runtime in ("uring", "epoll"))
