@@ -1,6 +1,7 @@
 """Falconer in place of ClickHouse Keeper, with raw clients. `test_keeper_client.py` uses ClickHouse's own."""
 
 import json
+import shutil
 import ssl
 import subprocess
 
@@ -10,6 +11,7 @@ import pytest
 import servers
 import wire
 from admin_client import request, token, wait_until_ready, with_admin_port
+from test_java import class_path
 from wire import CREATE, EXISTS, GET_CHILDREN2, GET_DATA, MULTI, MULTI_READ, create_record, i32, i64, multi_record, path_watch, string
 
 pytestmark = pytest.mark.falconer_only("ZooKeeper has none of this")
@@ -116,10 +118,27 @@ def test_probes_commands_and_metrics(replicas):
     assert [servers.four_letters(server.port, word) for word in (b"ruok", b"isro", b"apiv")] == ["imok", "rw", "3"]
     # system.zookeeper_info parses these as integers.
     mntr, dirs = server.fields(b"mntr"), server.fields(b"dirs", ": ")
-    assert all(value.isdigit() for value in (mntr["zk_avg_latency"], dirs["snapshot_dir_size"], dirs["log_dir_size"]))
+    names = ["avg_latency", "max_latency", "min_latency", "packets_received", "packets_sent", "outstanding_requests", "znode_count"]
+    names += ["watch_count", "ephemerals_count", "approximate_data_size", "open_file_descriptor_count", "max_file_descriptor_count"]
+    assert all(value.isdigit() for value in (*(mntr[f"zk_{name}"] for name in names), dirs["snapshot_dir_size"], dirs["log_dir_size"]))
     assert int(server.fields(b"lgif")["last_committed_log_idx"]) == int(server.fields(b"srvr", ": ")["Zxid"], 16)
     assert server.fields(b"ftfl").items() >= {("create_ttl", "1"), ("list_with_options", "0")}
     assert f"\nClickHouseAsyncMetrics_KeeperZnodeCount {mntr['zk_znode_count']}\n" in server.get("/metrics", server.metrics_port)[1]
+
+
+@pytest.mark.time_limit(90)
+@pytest.mark.skipif(not shutil.which("java"), reason="there is no Java")
+def test_the_announced_persistent_watches_and_ttl_nodes_work_with_zkcli(replicas):
+    server = replicas.add(more="falconer: {container: {check_interval_ms: 100}}").start()
+    assert server.fields(b"ftfl").items() >= {("create_ttl", "1"), ("persistent_watches", "1")}
+    command = ["java", "-cp", class_path(), "org.apache.zookeeper.ZooKeeperMain", "-server", f"127.0.0.1:{server.port}"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+        try:
+            print("addWatch -m PERSISTENT_RECURSIVE /\ncreate -t 100 /brief", file=shell.stdin, flush=True)
+            events = (line for line in shell.stdout if "path:/brief" in line)
+            assert "NodeCreated" in next(events) and "NodeDeleted" in next(events)
+        finally:
+            shell.kill()
 
 
 def test_commands_still_report_the_recursive_removal_of_a_missing_node(make_server):
