@@ -1,6 +1,7 @@
 //! Authenticated peers send arbitrary messages, and the receiving server must not crash in any role.
 //! Runs random scripts in the format of the fuzz target `peer`, and asserts that some of them reach the tree.
 
+#[allow(unreachable_pub, reason = "the fuzz crate exports this module")]
 #[path = "../fuzz/src/member.rs"]
 mod member;
 

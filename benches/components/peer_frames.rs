@@ -26,7 +26,7 @@ fn session() -> Vec<SessionKeys> {
 }
 
 /// Measures one peer frame: computing its MAC, copying it once as the kernel would, verifying it and parsing it.
-pub fn measure(c: &mut Criterion) {
+pub(crate) fn measure(c: &mut Criterion) {
     let mut group = c.benchmark_group("peer-frame");
     for (name, bytes) in [("heartbeat", 0), ("batch of 4 KiB", 4 << 10), ("batch of 256 KiB", 256 << 10)] {
         let mut keys = session().into_iter();

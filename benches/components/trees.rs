@@ -82,7 +82,7 @@ impl TreeFixture {
     }
 }
 
-pub fn read() -> Work {
+pub(crate) fn read() -> Work {
     let (grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
         let found = paths.iter().map(|path| grown.state.find(path).expect("the node exists"));
@@ -90,7 +90,7 @@ pub fn read() -> Work {
     })
 }
 
-pub fn apply_sets() -> Work {
+pub(crate) fn apply_sets() -> Work {
     let (mut grown, paths) = (TreeFixture::new(), hundred());
     Box::new(move || {
         for path in &paths {
@@ -101,7 +101,7 @@ pub fn apply_sets() -> Work {
     })
 }
 
-pub fn apply_creates_and_deletes() -> Work {
+pub(crate) fn apply_creates_and_deletes() -> Work {
     let mut grown = TreeFixture::new();
     let paths: Vec<String> = (0..50).map(|i| format!("/tenant-{}/more-{i}", i % DIRECTORIES)).collect();
     let mut creates = (NODES / DIRECTORIES) as u32;
@@ -118,7 +118,7 @@ pub fn apply_creates_and_deletes() -> Work {
 }
 
 /// Applies one multi that creates 500 nodes and deletes them again.
-pub fn apply_multi() -> Work {
+pub(crate) fn apply_multi() -> Work {
     let mut grown = TreeFixture::new();
     let paths: Vec<String> = (0..500).map(|i| format!("/tenant-0/more-{i}")).collect();
     let mut parent_creates = (NODES / DIRECTORIES) as u32;
@@ -154,12 +154,12 @@ fn plan(requests: impl Fn(usize) -> Request<'static> + 'static) -> Work {
     })
 }
 
-pub fn prepare_sets() -> Work {
+pub(crate) fn prepare_sets() -> Work {
     let paths = hundred();
     plan(move |i| Request::SetData { path: paths[i].clone().into(), data: Some(&DATA), version: -1 })
 }
 
-pub fn prepare_creates() -> Work {
+pub(crate) fn prepare_creates() -> Work {
     plan(|_| {
         Request::Create(CreateRequest {
             path: "/tenant-3/more-".into(),
@@ -171,7 +171,7 @@ pub fn prepare_creates() -> Work {
 }
 
 /// Registers 1,000 watches on one node and fires them.
-pub fn watch_fan_out() -> Work {
+pub(crate) fn watch_fan_out() -> Work {
     let (mut watches, mut fired) = (Watches::new([0; 16]), Vec::new());
     let path = node(5);
     Box::new(move || {
@@ -184,7 +184,7 @@ pub fn watch_fan_out() -> Work {
 }
 
 /// Writes one snapshot chunk of about 500 nodes. Starts a new snapshot when the last one is complete.
-pub fn snapshot_piece() -> Work {
+pub(crate) fn snapshot_piece() -> Work {
     let (mut grown, mut chunk) = (TreeFixture::new(), Vec::new());
     let mut walk = SnapshotEncoder::new(grown.state.publish());
     Box::new(move || {

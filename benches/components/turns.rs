@@ -86,23 +86,23 @@ fn turns(request: &Request<'_>, count: usize) -> Work {
 const READ: Request<'_> = Request::GetData { path: std::borrow::Cow::Borrowed(PATH), watch: false };
 const WRITE: Request<'_> = Request::SetData { path: std::borrow::Cow::Borrowed(PATH), data: Some(&DATA), version: -1 };
 
-pub fn one_read() -> Work {
+pub(crate) fn one_read() -> Work {
     turns(&READ, 1)
 }
 
-pub fn hundred_reads() -> Work {
+pub(crate) fn hundred_reads() -> Work {
     turns(&READ, 100)
 }
 
-pub fn one_write() -> Work {
+pub(crate) fn one_write() -> Work {
     turns(&WRITE, 1)
 }
 
-pub fn hundred_writes() -> Work {
+pub(crate) fn hundred_writes() -> Work {
     turns(&WRITE, 100)
 }
 
-pub fn figures() -> Work {
+pub(crate) fn figures() -> Work {
     let mut turns = IterationBench::of(&READ, 1);
     Box::new(move || turns.take_stats())
 }

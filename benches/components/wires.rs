@@ -31,7 +31,7 @@ fn requests() -> Vec<Request<'static>> {
     (0..100).map(each).collect()
 }
 
-pub fn decode_requests() -> Work {
+pub(crate) fn decode_requests() -> Work {
     let bodies: Vec<(i32, Vec<u8>)> = requests()
         .iter()
         .map(|request| {
@@ -47,7 +47,7 @@ pub fn decode_requests() -> Work {
     })
 }
 
-pub fn encode_replies() -> Work {
+pub(crate) fn encode_replies() -> Work {
     let mut out = Vec::new();
     let stat = Stat { mzxid: 9, version: 3, data_length: DATA.len() as i32, ..Stat::default() };
     Box::new(move || {
@@ -62,7 +62,7 @@ pub fn encode_replies() -> Work {
 }
 
 /// Publishes 64 batches, reads them on two shards, and reclaims them.
-pub fn commit_ring_turns() -> Work {
+pub(crate) fn commit_ring_turns() -> Work {
     let (mut producer, mut readers) = commit_ring::<u64>(128, 2);
     let mut batches: Vec<Arc<u64>> = (0..64).map(Arc::new).collect();
     Box::new(move || {
@@ -88,7 +88,7 @@ fn build(builder: &mut BatchBuilder, mut zxid: Zxid, buffer: AlignedBuf) -> Batc
     builder.close(1, Zxid::ZERO, 0, buffer)
 }
 
-pub fn log_batch() -> Work {
+pub(crate) fn log_batch() -> Work {
     let (mut builder, mut spare) = (BatchBuilder::default(), Some(AlignedBuf::with_capacity(BATCH_BYTES_POOLED)));
     let mut zxid = Zxid::begin(1);
     Box::new(move || {
@@ -101,7 +101,7 @@ pub fn log_batch() -> Work {
 }
 
 /// Validates a batch, as a follower does on receipt and a server does during recovery.
-pub fn check_batch() -> Work {
+pub(crate) fn check_batch() -> Work {
     let batch = build(&mut BatchBuilder::default(), Zxid::new(1, 1), AlignedBuf::with_capacity(BATCH_BYTES_POOLED));
     let mut spare = Some(batch.into_buffer());
     Box::new(move || {

@@ -4,7 +4,7 @@ use crate::commands::{ClientCommand, RunCommand};
 use crate::connection::{ClientConnection, ConnectOptions};
 use crate::error::CliError;
 use crate::output::CommandOutput;
-pub use crate::output::OutputFormat;
+pub(crate) use crate::output::OutputFormat;
 use clap::{ArgMatches, Args, Command, Error, FromArgMatches, Subcommand};
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
@@ -45,7 +45,7 @@ impl Client {
 }
 
 /// Reports a missing node as a missing chroot if the chroot itself does not exist.
-pub fn explain(done: Result<(), CliError>, to: &mut ClientConnection) -> Result<(), CliError> {
+pub(crate) fn explain(done: Result<(), CliError>, to: &mut ClientConnection) -> Result<(), CliError> {
     let root = to.chroot().to_owned();
     match done {
         Err(error) if error.is(Code::NO_NODE) && !root.is_empty() => {

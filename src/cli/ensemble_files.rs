@@ -17,7 +17,7 @@ const ADMIN_PORTS: u16 = 200;
 
 /// One server of a local ensemble.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LocalServer {
+pub(crate) struct LocalServer {
     pub id: u16,
     pub observer: bool,
     pub client_port: u16,
@@ -27,12 +27,12 @@ pub struct LocalServer {
 
 impl LocalServer {
     /// Returns the arguments that start this server.
-    pub fn arguments(&self) -> Vec<PathBuf> {
+    pub(crate) fn arguments(&self) -> Vec<PathBuf> {
         vec!["serve".into(), self.file(), "--data-dir".into(), self.directory.join("data")]
     }
 
     /// Returns the command that starts this server, for display.
-    pub fn command_line(&self) -> String {
+    pub(crate) fn command_line(&self) -> String {
         let words: Vec<String> = self.arguments().iter().map(|word| word.display().to_string()).collect();
         format!("falconer {}", words.join(" "))
     }
@@ -44,7 +44,7 @@ impl LocalServer {
 
 /// The requested layout of the ensemble.
 #[derive(Debug)]
-pub struct LocalEnsemblePlan {
+pub(crate) struct LocalEnsemblePlan {
     servers: u16,
     observers: u16,
     base_port: u16,
@@ -54,7 +54,13 @@ pub struct LocalEnsemblePlan {
 }
 
 impl LocalEnsemblePlan {
-    pub fn new(servers: u16, observers: u16, base_port: u16, shards: u16, certs: Option<&Path>) -> Result<LocalEnsemblePlan, String> {
+    pub(crate) fn new(
+        servers: u16,
+        observers: u16,
+        base_port: u16,
+        shards: u16,
+        certs: Option<&Path>,
+    ) -> Result<LocalEnsemblePlan, String> {
         let certs = certs.map(|dir| dir.canonicalize().map_err(|error| format!("--certs {}: {error}", dir.display())));
         if servers + observers >= PEER_PORTS || base_port.checked_add(ADMIN_PORTS + servers + observers).is_none() {
             return Err(format!("--base-port {base_port} is too high for {} servers", servers + observers));
@@ -63,7 +69,7 @@ impl LocalEnsemblePlan {
     }
 
     /// Returns the servers under `root`, writing their files first if they do not exist.
-    pub fn write(&self, root: &Path) -> Result<Vec<LocalServer>, String> {
+    pub(crate) fn write(&self, root: &Path) -> Result<Vec<LocalServer>, String> {
         fs::create_dir_all(root).map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         let root = root.canonicalize().map_err(|error| format!("--data-dir {}: {error}", root.display()))?;
         // Server 1's file is written last, so its presence means that all files exist.

@@ -1,11 +1,11 @@
 //! Continues a command after errors that affect only one of its arguments.
 
-pub use falconer_client::blocking::error::CliError;
+pub(crate) use falconer_client::blocking::error::CliError;
 
 use falconer_runtime::logging::stderr_line;
 
 /// Calls `act` for each item, continuing after errors that affect only that item. Returns the last error and prints the earlier ones.
-pub fn each<T>(items: &[T], mut act: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
+pub(crate) fn each<T>(items: &[T], mut act: impl FnMut(&T) -> Result<(), CliError>) -> Result<(), CliError> {
     let mut failed = None;
     for item in items {
         match act(item) {

@@ -111,7 +111,7 @@ fn summary(config: &Config, sources: &[ImportSource], best: &ImportSource, histo
 }
 
 /// Formats the node and session counts in the summaries of `import` and `export`.
-pub fn contents_lines(contents: &TreeSummary) -> String {
+pub(crate) fn contents_lines(contents: &TreeSummary) -> String {
     let TreeSummary { nodes, data_bytes, ephemerals, containers, ttls, sessions, .. } = contents;
     let persistent = nodes - ephemerals - containers - ttls;
     format!(

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// One server's files.
-pub struct ImportSource {
+pub(crate) struct ImportSource {
     /// The directory as given on the command line.
     pub name: String,
     files: ZkDataFiles,
@@ -26,7 +26,7 @@ pub struct ImportSource {
 
 impl ImportSource {
     /// Opens `DATADIR` or `DATADIR,LOGDIR` and finds the last zxid.
-    pub fn open(name: &str) -> Result<ImportSource, String> {
+    pub(crate) fn open(name: &str) -> Result<ImportSource, String> {
         let mut source =
             ImportSource { name: name.into(), files: ZkDataFiles::default(), paths: BTreeMap::new(), epoch: 0, last: Zxid::ZERO };
         for dir in name.split(',').map(Path::new) {
@@ -58,12 +58,12 @@ impl ImportSource {
     }
 
     /// Returns the key that leader election compares. Among a majority, the highest-ranked server has every acknowledged write.
-    pub fn rank(&self) -> (u32, Zxid) {
+    pub(crate) fn rank(&self) -> (u32, Zxid) {
         (self.epoch, self.last)
     }
 
     /// Loads the server's state, with any warnings about it.
-    pub fn load(&self) -> Result<ZkHistory, String> {
+    pub(crate) fn load(&self) -> Result<ZkHistory, String> {
         let mut history = zookeeper::load(&self.files, &mut |file| self.read(file, true)).map_err(|failure| self.explain(&failure))?;
         history.doubts.extend(self.find_open_process());
         Ok(history)

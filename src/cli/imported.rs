@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// Writes the tree to a prepared data directory for the given server id, and loads it. It takes effect with [`UnsealedDataDir::seal`].
-pub fn store(
+pub(crate) fn store(
     disk: &FileDisk,
     server: u16,
     records: &ZkTreeRecords<'_>,

@@ -5,7 +5,7 @@ use clap::Args;
 use std::io::Read;
 
 #[derive(Args, Debug)]
-pub struct DataInput {
+pub(crate) struct DataInput {
     /// Data to store in the node.
     data: Option<String>,
     /// Read the data from standard input.
@@ -18,7 +18,7 @@ pub struct DataInput {
 
 impl DataInput {
     /// Returns the data, or `None` if none was given.
-    pub fn bytes(&self) -> Result<Option<Vec<u8>>, CliError> {
+    pub(crate) fn bytes(&self) -> Result<Option<Vec<u8>>, CliError> {
         use base64::Engine;
         let given = match (&self.data, self.stdin) {
             (Some(text), _) => Some(text.as_bytes().to_vec()),

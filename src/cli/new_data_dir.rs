@@ -12,7 +12,7 @@ use falconer_wire::limits::SEGMENT_BYTES;
 use falconer_wire::zxid::Zxid;
 
 #[derive(Debug, thiserror::Error)]
-pub enum NewDataDirError {
+pub(crate) enum NewDataDirError {
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
     #[error(transparent)]
@@ -24,16 +24,16 @@ pub enum NewDataDirError {
 }
 
 /// Preallocates the log segments, which is the slowest step. The directory still counts as empty.
-pub fn prepare(disk: &FileDisk) -> Result<(), RecoveryError> {
+pub(crate) fn prepare(disk: &FileDisk) -> Result<(), RecoveryError> {
     recovery::prepare(disk, SEGMENT_BYTES as u64)
 }
 
-pub fn local_options() -> Result<LocalOptions, getrandom::Error> {
+pub(crate) fn local_options() -> Result<LocalOptions, getrandom::Error> {
     Ok(LocalOptions { incarnation: random()?, segment_bytes: SEGMENT_BYTES as u64, hash_seed: hash_seed() })
 }
 
 /// Prepares the directory, calls `store` to write the snapshot at `zxid`, and seals the directory. Returns the other result of `store`.
-pub fn create_with<T>(
+pub(crate) fn create_with<T>(
     disk: &FileDisk,
     zxid: Zxid,
     store: impl FnOnce() -> Result<(UnsealedDataDir, T), NewDataDirError>,
@@ -47,11 +47,11 @@ pub fn create_with<T>(
 }
 
 /// Creates the directory with the contents of `state`.
-pub fn create(disk: &FileDisk, new: &NewDataDir, state: &mut TreeState) -> Result<(), NewDataDirError> {
+pub(crate) fn create(disk: &FileDisk, new: &NewDataDir, state: &mut TreeState) -> Result<(), NewDataDirError> {
     create_with(disk, new.position.zxid, || Ok((new.store_state(disk, local_options()?, state)?, ())))
 }
 
-pub fn random() -> Result<u128, getrandom::Error> {
+pub(crate) fn random() -> Result<u128, getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;
     Ok(u128::from_le_bytes(bytes))

@@ -50,7 +50,7 @@ fn escape_page(bytes: &[u8]) -> String {
 
 /// Output format.
 #[derive(Args, Clone, Debug)]
-pub struct OutputFormat {
+pub(crate) struct OutputFormat {
     /// Print one JSON object per line.
     #[arg(long)]
     pub json: bool,
@@ -60,7 +60,7 @@ pub struct OutputFormat {
 ///
 /// Each `writeln!` produces exactly one line: newlines and other control characters in it are escaped. `write_all` is for binary data and
 /// for preformatted text, in which the caller must wrap every foreign string in [`Escaped`].
-pub struct CommandOutput {
+pub(crate) struct CommandOutput {
     out: BufWriter<io::Stdout>,
     /// Print JSON instead of text.
     pub json: bool,
@@ -92,7 +92,7 @@ impl Write for CommandOutput {
 }
 
 impl CommandOutput {
-    pub fn new(json: bool, shell: bool) -> CommandOutput {
+    pub(crate) fn new(json: bool, shell: bool) -> CommandOutput {
         let stdout = io::stdout();
         let terminal = stdout.is_terminal();
         CommandOutput { out: BufWriter::with_capacity(64 << 10, stdout), json, terminal, shell, zkcli: false, stop: Arc::default() }
@@ -106,18 +106,18 @@ impl CommandOutput {
     }
 
     /// Writes text that consists of several lines.
-    pub fn lines(&mut self, text: impl Display) -> Result<(), CliError> {
+    pub(crate) fn lines(&mut self, text: impl Display) -> Result<(), CliError> {
         Ok(text.to_string().lines().try_for_each(|line| writeln!(self, "{line}"))?)
     }
 
     /// Writes one line of JSON.
-    pub fn record(&mut self, record: &impl Serialize) -> Result<(), CliError> {
+    pub(crate) fn record(&mut self, record: &impl Serialize) -> Result<(), CliError> {
         let json = serde_json::to_string(record).map_err(io::Error::from)?;
         Ok(writeln!(self, "{json}")?)
     }
 
     /// Writes `record` in JSON mode, otherwise `line`, and flushes.
-    pub fn result(&mut self, record: &impl Serialize, line: impl Display) -> Result<(), CliError> {
+    pub(crate) fn result(&mut self, record: &impl Serialize, line: impl Display) -> Result<(), CliError> {
         match self.json {
             true => self.record(record)?,
             false => writeln!(self, "{line}")?,
@@ -126,7 +126,7 @@ impl CommandOutput {
     }
 
     /// Writes a path on its own line.
-    pub fn path(&mut self, path: &str) -> Result<(), CliError> {
+    pub(crate) fn path(&mut self, path: &str) -> Result<(), CliError> {
         if self.json {
             return self.record(&NodeJson { path, ..NodeJson::default() });
         }
@@ -134,7 +134,7 @@ impl CommandOutput {
     }
 
     /// Writes a `Stat` in zkCli's eleven-line format, or as JSON.
-    pub fn stat(&mut self, path: &str, stat: &Stat) -> Result<(), CliError> {
+    pub(crate) fn stat(&mut self, path: &str, stat: &Stat) -> Result<(), CliError> {
         if self.json {
             return self.record(&NodeJson { path, stat: Some(stat.into()), ..NodeJson::default() });
         }
@@ -142,7 +142,7 @@ impl CommandOutput {
     }
 
     /// Writes node data unchanged. On a terminal, ends text with a newline and shows data with control characters in hex.
-    pub fn data(&mut self, data: &[u8]) -> Result<(), CliError> {
+    pub(crate) fn data(&mut self, data: &[u8]) -> Result<(), CliError> {
         if !self.terminal {
             return Ok(self.write_all(data)?);
         }
@@ -154,7 +154,7 @@ impl CommandOutput {
     }
 
     /// Like [`CommandOutput::data`], but always ends with a newline.
-    pub fn data_line(&mut self, data: &[u8]) -> Result<(), CliError> {
+    pub(crate) fn data_line(&mut self, data: &[u8]) -> Result<(), CliError> {
         self.data(data)?;
         if !self.terminal && !data.ends_with(b"\n") {
             writeln!(self)?;
@@ -163,7 +163,7 @@ impl CommandOutput {
     }
 
     /// Asks the user to confirm an irreversible operation. Without a terminal, fails with a hint to pass `--yes`.
-    pub fn confirm(&mut self, what: &str) -> Result<(), CliError> {
+    pub(crate) fn confirm(&mut self, what: &str) -> Result<(), CliError> {
         if self.zkcli {
             return Ok(());
         }
@@ -183,7 +183,7 @@ impl CommandOutput {
 
 /// JSON form of a node, with only the requested fields.
 #[derive(Serialize, Default)]
-pub struct NodeJson<'a> {
+pub(crate) struct NodeJson<'a> {
     pub path: &'a str,
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     pub data: Option<NodeDataJson<'a>>,
@@ -193,7 +193,7 @@ pub struct NodeJson<'a> {
 
 /// Node data in JSON: a string if it is valid UTF-8, otherwise base64.
 #[derive(Serialize)]
-pub enum NodeDataJson<'a> {
+pub(crate) enum NodeDataJson<'a> {
     #[serde(rename = "data")]
     Text(Option<&'a str>),
     #[serde(rename = "data_base64")]
@@ -201,7 +201,7 @@ pub enum NodeDataJson<'a> {
 }
 
 impl<'a> NodeDataJson<'a> {
-    pub fn of(bytes: Option<&'a [u8]>) -> NodeDataJson<'a> {
+    pub(crate) fn of(bytes: Option<&'a [u8]>) -> NodeDataJson<'a> {
         match bytes.map(std::str::from_utf8) {
             None => NodeDataJson::Text(None),
             Some(Ok(text)) => NodeDataJson::Text(Some(text)),
@@ -213,7 +213,7 @@ impl<'a> NodeDataJson<'a> {
 /// JSON form of a `Stat`, with ZooKeeper's field names. Zxids and session ids are hex strings, as in the text output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct StatRecord {
+pub(crate) struct StatRecord {
     c_zxid: String,
     ctime: i64,
     m_zxid: String,
@@ -264,7 +264,7 @@ fn stat_lines(stat: &Stat) -> String {
 }
 
 /// Formats a hex dump with sixteen bytes per line: offset, hex and ASCII.
-pub fn hex_lines(data: &[u8]) -> String {
+pub(crate) fn hex_lines(data: &[u8]) -> String {
     let mut lines = String::new();
     for (number, bytes) in data.chunks(16).enumerate() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -275,7 +275,7 @@ pub fn hex_lines(data: &[u8]) -> String {
 }
 
 /// Returns the name of the node's type.
-pub fn kind(stat: &Stat) -> &'static str {
+pub(crate) fn kind(stat: &Stat) -> &'static str {
     match NodeOwner::of(stat.ephemeral_owner) {
         NodeOwner::None => "persistent",
         NodeOwner::Session(_) => "ephemeral",

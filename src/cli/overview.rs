@@ -23,7 +23,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 ];
 
 /// Returns the command line definition for the parser, the man pages and the completions.
-pub fn definition() -> Command {
+pub(crate) fn definition() -> Command {
     let program = Arguments::command();
     let header = *program.get_styles().get_header();
     let others = visible(&program).filter(|command| !GROUPS.iter().any(|(_, names)| names.contains(&command.get_name())));

@@ -55,7 +55,7 @@ pub(crate) struct Unfinished(PathBuf);
 
 impl Unfinished {
     /// Calls `create`, which must create `path` or fail.
-    pub fn create<T>(path: PathBuf, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Unfinished, T)> {
+    pub(crate) fn create<T>(path: PathBuf, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Unfinished, T)> {
         let mut registry = registry();
         if !registry.handles_signals {
             registry.on_signal(&[SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| !is_ignored(*signal)).collect::<Vec<_>>(), None)?;
@@ -65,12 +65,12 @@ impl Unfinished {
         Ok((Unfinished(path), created))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 
     /// Calls `commit`, which no signal interrupts. If it succeeds, the path is no longer removed.
-    pub fn finish<E>(self, commit: impl FnOnce(&Path) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn finish<E>(self, commit: impl FnOnce(&Path) -> Result<(), E>) -> Result<(), E> {
         let mut registry = registry();
         commit(&self.0)?;
         registry.unfinished.retain(|path| *path != self.0);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SHOW_EVERY: Duration = Duration::from_millis(200);
 
 /// Counts processed nodes. While it exists, Ctrl-C stops the operation only between steps.
-pub struct NodeProgress {
+pub(crate) struct NodeProgress {
     /// Past participle for messages, such as "deleted".
     done_what: &'static str,
     done: u64,
@@ -25,7 +25,7 @@ pub struct NodeProgress {
 }
 
 impl NodeProgress {
-    pub fn new(done_what: &'static str, total: u64) -> NodeProgress {
+    pub(crate) fn new(done_what: &'static str, total: u64) -> NodeProgress {
         let stop = Arc::new(AtomicBool::new(false));
         // If registration fails, Ctrl-C just ends the process immediately.
         let signal = flag::register(SIGINT, stop.clone()).ok();
@@ -34,7 +34,7 @@ impl NodeProgress {
     }
 
     /// Adds to the count of processed nodes. Fails if the user has pressed Ctrl-C.
-    pub fn add(&mut self, nodes: usize) -> Result<(), CliError> {
+    pub(crate) fn add(&mut self, nodes: usize) -> Result<(), CliError> {
         self.done += nodes as u64;
         if self.stop.load(Ordering::Relaxed) {
             return Err(CliError::Signal(SIGINT));
@@ -49,12 +49,12 @@ impl NodeProgress {
         Ok(())
     }
 
-    pub fn done(&self) -> u64 {
+    pub(crate) fn done(&self) -> u64 {
         self.done
     }
 
     /// Adds the number of nodes processed so far to an error.
-    pub fn stopped(&self, why: CliError) -> CliError {
+    pub(crate) fn stopped(&self, why: CliError) -> CliError {
         match self.done {
             0 => why,
             nodes => CliError::Partly { why: Box::new(why), nodes, done: self.done_what },
@@ -74,7 +74,7 @@ impl Drop for NodeProgress {
 }
 
 /// Counts processed bytes. Does not handle Ctrl-C.
-pub struct ByteProgress {
+pub(crate) struct ByteProgress {
     done_what: &'static str,
     done: u64,
     terminal: bool,
@@ -84,12 +84,12 @@ pub struct ByteProgress {
 
 impl ByteProgress {
     /// Progress is displayed only if `show` is true and standard error is a terminal.
-    pub fn new(done_what: &'static str, show: bool) -> ByteProgress {
+    pub(crate) fn new(done_what: &'static str, show: bool) -> ByteProgress {
         let terminal = show && std::io::stderr().is_terminal();
         ByteProgress { done_what, done: 0, terminal, shown: Instant::now(), has_shown: false }
     }
 
-    pub fn add(&mut self, bytes: u64) {
+    pub(crate) fn add(&mut self, bytes: u64) {
         self.done += bytes;
         if self.terminal && self.shown.elapsed() >= SHOW_EVERY {
             (self.shown, self.has_shown) = (Instant::now(), true);

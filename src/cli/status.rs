@@ -191,13 +191,13 @@ fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, lists_server_0: boo
 }
 
 /// Formats the replication lag of a server.
-pub fn behind(learner: &LearnerStatus) -> String {
+pub(crate) fn behind(learner: &LearnerStatus) -> String {
     let lag = if learner.behind_txns > 0 { counted(learner.behind_txns, "txn") } else { "in sync".into() };
     if let Some(relay) = decode_optional_id(learner.fed_by) { format!("{lag}, by {relay}") } else { lag }
 }
 
 /// Formats the free space of a disk.
-pub fn free(disk: &DiskUsage) -> String {
+pub(crate) fn free(disk: &DiskUsage) -> String {
     format!("{} ({} %)", bytes(disk.free_bytes), disk.free_percent())
 }
 

@@ -19,7 +19,7 @@ use std::io::{Read, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Writes an archive entry by entry.
-pub struct ArchiveWriter {
+pub(crate) struct ArchiveWriter {
     builder: BatchBuilder,
     /// Chain hash of the batches written so far.
     chain: u128,
@@ -29,12 +29,12 @@ pub struct ArchiveWriter {
 }
 
 impl ArchiveWriter {
-    pub fn new() -> ArchiveWriter {
+    pub(crate) fn new() -> ArchiveWriter {
         let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
         ArchiveWriter { builder: BatchBuilder::default(), chain: 0, zxid: Zxid::ZERO, time_ms }
     }
 
-    pub fn add(&mut self, entry: &SubtreeEntry, out: &mut impl Write) -> Result<(), CliError> {
+    pub(crate) fn add(&mut self, entry: &SubtreeEntry, out: &mut impl Write) -> Result<(), CliError> {
         let change = Change::Create {
             path: &entry.path,
             path_hash: hash(&entry.path),
@@ -54,7 +54,7 @@ impl ArchiveWriter {
     }
 
     /// Writes the final batch. Without it, the archive reads as truncated.
-    pub fn finish(mut self, out: &mut impl Write) -> Result<(), CliError> {
+    pub(crate) fn finish(mut self, out: &mut impl Write) -> Result<(), CliError> {
         self.close(self.zxid, out)
     }
 
@@ -69,7 +69,7 @@ impl ArchiveWriter {
 }
 
 /// Calls `take` for each entry. Each batch is verified before its entries are passed on, but truncation is detected only at the end.
-pub fn read_archive(source: &mut impl Read, mut take: impl FnMut(SubtreeEntry)) -> Result<(), CliError> {
+pub(crate) fn read_archive(source: &mut impl Read, mut take: impl FnMut(SubtreeEntry)) -> Result<(), CliError> {
     let damaged = |what: &dyn std::fmt::Display| CliError::Damaged(format!("the archive is corrupt: {what}"));
     let (mut at, mut is_whole) = (LogPosition::default(), false);
     while let Some(batch) = read_batch(source).map_err(|bad| damaged(&bad))? {

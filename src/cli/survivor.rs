@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Debug, thiserror::Error)]
-pub enum SurvivorError {
+pub(crate) enum SurvivorError {
     #[error(transparent)]
     Files(#[from] FilesError),
     #[error(transparent)]
@@ -30,7 +30,7 @@ pub enum SurvivorError {
 }
 
 /// Creates the data directory `new` from the data `found` on `old`. Returns the report and the next steps for the operator.
-pub fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<String, SurvivorError> {
+pub(crate) fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Result<String, SurvivorError> {
     if found.is_empty() {
         return Err(SurvivorError::Empty);
     }

@@ -1,10 +1,11 @@
 //! Reads and writes subtrees, with their data, ACLs, node types and sequence counters. Ephemeral nodes are skipped because they belong to a
 //! session.
 
-pub mod dump;
-pub mod plan;
+pub(crate) mod dump;
+mod execute;
+pub(crate) mod plan;
 mod rejection;
-pub mod sequence;
+pub(crate) mod sequence;
 mod trial;
 
 use crate::connection::{ClientConnection, WINDOW};
@@ -26,10 +27,10 @@ use sequence::{CounterAdvance, CounterOptions};
 use std::io::IsTerminal;
 
 /// Number of nodes per pipelined read.
-pub const READ_AT_ONCE: usize = 64;
+pub(crate) const READ_AT_ONCE: usize = 64;
 
 /// A node being copied.
-pub struct SubtreeEntry {
+pub(crate) struct SubtreeEntry {
     pub path: String,
     pub data: Option<Vec<u8>>,
     /// `None` for the open ACL.
@@ -44,12 +45,12 @@ pub struct SubtreeEntry {
 
 impl SubtreeEntry {
     /// Returns a persistent node with no data and the open ACL.
-    pub fn at(path: String) -> SubtreeEntry {
+    pub(crate) fn at(path: String) -> SubtreeEntry {
         SubtreeEntry { path, data: None, acl: None, owner: NodeOwner::None, next_sequence: None, version: -1, aversion: -1 }
     }
 
     /// Builds the request that creates this node at `path`.
-    pub fn create_request(&self, path: String) -> Request<'_> {
+    pub(crate) fn create_request(&self, path: String) -> Request<'_> {
         let acl = self.acl.as_ref().map_or(OPEN_ACL, EncodedAcl::list);
         let create = |mode| CreateRequest { path: path.into(), data: self.data.as_deref(), acl, mode };
         match self.owner {
@@ -62,7 +63,7 @@ impl SubtreeEntry {
 
 /// The optional parts of a node to read.
 #[derive(Clone, Copy)]
-pub struct NodeParts {
+pub(crate) struct NodeParts {
     /// If false, every node gets the open ACL.
     pub acl: bool,
     /// If false, containers and TTL nodes look persistent. Requires [`reports_types`].
@@ -70,7 +71,7 @@ pub struct NodeParts {
 }
 
 /// Returns true if the server identifies containers and TTL nodes. ZooKeeper and release 0.1.0 do not.
-pub fn reports_types(server: &ClientConnection) -> Result<bool, CliError> {
+pub(crate) fn reports_types(server: &ClientConnection) -> Result<bool, CliError> {
     match server.knows(&typed_stat(path::ROOT.into())) {
         // Some implementations close the connection without a response.
         Err(CliError::Closed) => Ok(false),
@@ -79,7 +80,7 @@ pub fn reports_types(server: &ClientConnection) -> Result<bool, CliError> {
 }
 
 /// Warns an interactive user that a source does not report node types. In a script, the warning would appear on every run.
-pub fn warn_about_types() {
+pub(crate) fn warn_about_types() {
     if std::io::stderr().is_terminal() {
         stderr_line!("the source does not report node types: any containers and TTL nodes are copied as persistent nodes");
     }
@@ -87,7 +88,7 @@ pub fn warn_about_types() {
 
 /// A subtree as read from a server. Paths are relative to its root, which is `/`.
 #[derive(Default)]
-pub struct Subtree {
+pub(crate) struct Subtree {
     /// Parents first.
     pub entries: Vec<SubtreeEntry>,
     pub ephemerals: Vec<String>,
@@ -95,7 +96,7 @@ pub struct Subtree {
 
 impl Subtree {
     /// Adds `root` and, if `recursive` is true, its descendants. After an error, it holds the nodes that were read.
-    pub fn read(&mut self, from: &mut ClientConnection, root: &str, recursive: bool, parts: NodeParts) -> Result<(), CliError> {
+    pub(crate) fn read(&mut self, from: &mut ClientConnection, root: &str, recursive: bool, parts: NodeParts) -> Result<(), CliError> {
         let mut walk = SubtreeWalk::from(root).without_system().down_to(if recursive { usize::MAX } else { 0 });
         let relative = |path: &str| path::below(root, path).expect("a walk stays below its root").to_owned();
         let is_ephemeral = |owner| matches!(owner, NodeOwner::Session(_));
@@ -121,7 +122,11 @@ impl Subtree {
 }
 
 /// Reads each node. Paths exclude the chroot. Yields `None` for a node that does not exist.
-pub fn read_nodes(from: &mut ClientConnection, paths: &[&str], parts: NodeParts) -> Result<Vec<Option<(SubtreeEntry, Stat)>>, CliError> {
+pub(crate) fn read_nodes(
+    from: &mut ClientConnection,
+    paths: &[&str],
+    parts: NodeParts,
+) -> Result<Vec<Option<(SubtreeEntry, Stat)>>, CliError> {
     let mut requests = Vec::new();
     for path in paths.iter().map(|path| from.full_path(path)) {
         requests.extend(parts.acl.then(|| Request::GetAcl { path: path.clone().into() }));
@@ -163,7 +168,7 @@ pub fn read_nodes(from: &mut ClientConnection, paths: &[&str], parts: NodeParts)
 }
 
 /// Returns the `Stat` of each node, or `None` if it does not exist. Paths include the chroot.
-pub fn stats(to: &mut ClientConnection, full_paths: &[String], with_types: bool) -> Result<Vec<Option<Stat>>, CliError> {
+pub(crate) fn stats(to: &mut ClientConnection, full_paths: &[String], with_types: bool) -> Result<Vec<Option<Stat>>, CliError> {
     let request =
         |path: &String| if with_types { typed_stat(path.clone()) } else { Request::Exists { path: path.clone().into(), watch: false } };
     let mut stats = Vec::with_capacity(full_paths.len());
@@ -183,7 +188,7 @@ pub fn stats(to: &mut ClientConnection, full_paths: &[String], with_types: bool)
 
 /// Writes `entries` below `root`, and creates its missing parents. With `overwrite`, existing nodes get the new data; otherwise they
 /// are an error. An error after the first transaction reports how many nodes were written.
-pub fn write_subtree(
+pub(crate) fn write_subtree(
     to: &mut ClientConnection,
     root: &str,
     mut entries: Vec<SubtreeEntry>,

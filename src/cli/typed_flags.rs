@@ -13,16 +13,16 @@ pub(crate) struct TypedFlags(Vec<String>);
 
 impl TypedFlags {
     /// Fails if one of `ids` was given. For options that select a target or a result. `reason` completes "--flag cannot be used".
-    pub fn reject(&self, ids: &[&str], reason: &str) -> Result<(), CliError> {
+    pub(crate) fn reject(&self, ids: &[&str], reason: &str) -> Result<(), CliError> {
         self.among(ids).next().map_or(Ok(()), |flag| Err(CliError::Usage(format!("{flag} cannot be used {reason}"))))
     }
 
     /// Warns about each of `ids` that was given. For options that cannot change the result, such as unneeded credentials.
-    pub fn warn(&self, ids: &[&str], reason: &str) {
+    pub(crate) fn warn(&self, ids: &[&str], reason: &str) {
         self.among(ids).for_each(|flag| stderr_line!("{flag} has no effect {reason}"));
     }
 
-    pub fn contains(&self, id: &str) -> bool {
+    pub(crate) fn contains(&self, id: &str) -> bool {
         self.0.iter().any(|typed| typed == id)
     }
 

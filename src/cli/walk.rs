@@ -16,10 +16,10 @@ use falconer_wire::request::Request;
 use falconer_wire::response::Response;
 
 /// Root of the server's reserved subtree.
-pub const SYSTEM: &str = "/zookeeper";
+pub(crate) const SYSTEM: &str = "/zookeeper";
 
 /// A visited node, with its `Stat` at the time it was listed.
-pub struct WalkedNode {
+pub(crate) struct WalkedNode {
     pub path: String,
     /// 0 for the root of the walk.
     pub depth: usize,
@@ -28,7 +28,7 @@ pub struct WalkedNode {
     pub stat: Stat,
 }
 
-pub enum WalkStep {
+pub(crate) enum WalkStep {
     Node(WalkedNode),
     /// This node and all its descendants have been visited.
     Left(String),
@@ -52,7 +52,7 @@ enum WalkTask {
 }
 
 /// State of one traversal.
-pub struct SubtreeWalk {
+pub(crate) struct SubtreeWalk {
     /// Stack of pending steps.
     pending: Vec<WalkTask>,
     depth_max: usize,
@@ -64,37 +64,37 @@ pub struct SubtreeWalk {
 }
 
 impl SubtreeWalk {
-    pub fn from(root: &str) -> SubtreeWalk {
+    pub(crate) fn from(root: &str) -> SubtreeWalk {
         let first = QueuedNode { path: root.into(), depth: 0, last: true, listing: None };
         SubtreeWalk { pending: vec![WalkTask::Enter(first)], depth_max: usize::MAX, without: Vec::new(), unreadable: 0, with_types: false }
     }
 
     /// Skips the `/zookeeper` subtree.
-    pub fn without_system(self) -> SubtreeWalk {
+    pub(crate) fn without_system(self) -> SubtreeWalk {
         self.without(vec![SYSTEM.into()])
     }
 
     /// Skips these subtrees. The paths include the chroot.
-    pub fn without(mut self, paths: Vec<String>) -> SubtreeWalk {
+    pub(crate) fn without(mut self, paths: Vec<String>) -> SubtreeWalk {
         self.without = paths;
         self
     }
 
     /// If `enabled`, each `Stat` identifies containers and TTL nodes. The server must support [`typed_stat`].
-    pub fn with_types(mut self, enabled: bool) -> SubtreeWalk {
+    pub(crate) fn with_types(mut self, enabled: bool) -> SubtreeWalk {
         self.with_types = enabled;
         self
     }
 
     /// Limits the walk to `levels` levels below the root.
-    pub fn down_to(mut self, levels: usize) -> SubtreeWalk {
+    pub(crate) fn down_to(mut self, levels: usize) -> SubtreeWalk {
         self.depth_max = levels;
         self
     }
 
     /// Returns the next step, or `None` at the end. Nodes deleted during the walk are skipped, except for the root. Unreadable nodes are
     /// reported on standard error, and the walk then ends with an error.
-    pub fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
+    pub(crate) fn next(&mut self, to: &mut ClientConnection) -> Result<Option<WalkStep>, CliError> {
         loop {
             match self.pending.last() {
                 None if self.unreadable > 0 => return Err(CliError::Unreadable(self.unreadable)),
@@ -117,7 +117,7 @@ impl SubtreeWalk {
     }
 
     /// Returns up to `count` nodes, or an empty vector at the end.
-    pub fn next_nodes(&mut self, to: &mut ClientConnection, count: usize) -> Result<Vec<WalkedNode>, CliError> {
+    pub(crate) fn next_nodes(&mut self, to: &mut ClientConnection, count: usize) -> Result<Vec<WalkedNode>, CliError> {
         let mut nodes = Vec::new();
         while nodes.len() < count {
             match self.next(to) {
@@ -133,7 +133,7 @@ impl SubtreeWalk {
     }
 
     /// Prints the remaining paths, one per line.
-    pub fn print(mut self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+    pub(crate) fn print(mut self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
         while let Some(step) = self.next(to)? {
             if let WalkStep::Node(node) = step {
                 out.path(&node.path)?;
@@ -191,12 +191,12 @@ impl SubtreeWalk {
 }
 
 /// Builds the request for a `Stat` that identifies containers and TTL nodes.
-pub fn typed_stat(full_path: String) -> Request<'static> {
+pub(crate) fn typed_stat(full_path: String) -> Request<'static> {
     Request::Extension(ExtensionRequest::TypedStat { path: full_path.into() })
 }
 
 /// Counts `root` and its descendants, excluding the `/zookeeper` subtree.
-pub fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
+pub(crate) fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
     let full = to.full_path(root);
     let mut nodes = |full: &str| {
         let answer = to.call(&Request::GetAllChildrenNumber { path: full.into() }, root)?;
@@ -208,7 +208,7 @@ pub fn count(to: &mut ClientConnection, root: &str) -> Result<u64, CliError> {
 
 /// Calls `each` with every node and its getData reply. Skips nodes that have been deleted. An unreadable node is an error, which is
 /// returned after the other nodes have been processed.
-pub fn data_of(
+pub(crate) fn data_of(
     to: &mut ClientConnection,
     nodes: &[WalkedNode],
     mut each: impl FnMut(&WalkedNode, ClientReply<'_>) -> Result<(), CliError>,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::io::Write;
 
 /// Returns ZooKeeper's name for a watch event type.
-pub fn name(kind: i32) -> &'static str {
+pub(crate) fn name(kind: i32) -> &'static str {
     match kind {
         event::NODE_CREATED => "NodeCreated",
         event::NODE_DELETED => "NodeDeleted",
@@ -25,7 +25,7 @@ struct WatchEventJson<'a> {
 }
 
 /// Prints one event on one line.
-pub fn print(event: &'static str, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(crate) fn print(event: &'static str, path: &str, out: &mut CommandOutput) -> Result<(), CliError> {
     match out.json {
         true => out.record(&WatchEventJson { event, path })?,
         false => writeln!(out, "{event} {path}")?,
@@ -35,7 +35,7 @@ pub fn print(event: &'static str, path: &str, out: &mut CommandOutput) -> Result
 }
 
 /// Waits for a one-shot watch to fire and prints the event. Returns immediately in the shell, which prints events asynchronously.
-pub fn wait(to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(crate) fn wait(to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
     if out.shell {
         return Ok(());
     }

@@ -112,7 +112,7 @@ pub(crate) enum VirtualNode {
 
 impl VirtualNode {
     #[inline]
-    pub fn at(path: &str) -> Option<VirtualNode> {
+    pub(crate) fn at(path: &str) -> Option<VirtualNode> {
         match path.strip_prefix("/keeper/")? {
             "feature_flags" => Some(VirtualNode::FeatureFlags),
             "api_version" => Some(VirtualNode::ApiVersion),
@@ -124,7 +124,7 @@ impl VirtualNode {
 
     /// Whether a client that reads this path is taken for one of Keeper's.
     #[inline]
-    pub fn identifies_client(path: &str) -> bool {
+    pub(crate) fn identifies_client(path: &str) -> bool {
         matches!(VirtualNode::at(path), Some(VirtualNode::FeatureFlags | VirtualNode::ApiVersion))
     }
 }

@@ -32,7 +32,7 @@ enum AuditMessage {
 }
 
 /// Handle to the audit log thread.
-pub struct AuditLog {
+pub(crate) struct AuditLog {
     sender: mpsc::Sender<AuditMessage>,
     waiting_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicU64>,
@@ -41,7 +41,7 @@ pub struct AuditLog {
 
 impl AuditLog {
     /// Starts the thread, which writes to `file`, or to standard output if it is `None`.
-    pub fn start(file: Option<&Path>) -> io::Result<AuditLog> {
+    pub(crate) fn start(file: Option<&Path>) -> io::Result<AuditLog> {
         let (sender, messages) = mpsc::channel();
         let (waiting_bytes, lost) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicU64::new(0)));
         let mut writer = AuditWriter {
@@ -56,17 +56,17 @@ impl AuditLog {
     }
 
     /// Returns the user that the server runs as.
-    pub fn user(&self) -> &str {
+    pub(crate) fn user(&self) -> &str {
         &self.user
     }
 
     /// Returns the number of lines dropped since startup.
-    pub fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
     /// Queues whole lines without blocking.
-    pub fn write(&self, lines: String, wall_ms: i64) {
+    pub(crate) fn write(&self, lines: String, wall_ms: i64) {
         if lines.is_empty() {
             return;
         }
@@ -80,14 +80,14 @@ impl AuditLog {
     }
 
     /// Queues a line of `name=value` fields without blocking.
-    pub fn record(&self, fields: &[(&str, &str)], wall_ms: i64) {
+    pub(crate) fn record(&self, fields: &[(&str, &str)], wall_ms: i64) {
         let mut line = Lines::default();
         line.fields(fields.iter().map(|(name, value)| format!("{name}={value}")));
         self.write(line.into(), wall_ms);
     }
 
     /// Records a server start or stop, then waits up to `FLUSH_TIMEOUT` for the queue to be written.
-    pub fn note(&self, operation: &str, result: &str, wall_ms: i64) {
+    pub(crate) fn note(&self, operation: &str, result: &str, wall_ms: i64) {
         self.record(&[("user", &self.user), ("operation", operation), ("result", result)], wall_ms);
         let (done, written) = mpsc::channel();
         let _ = self.sender.send(AuditMessage::Flush(done));

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const RELEASE_EVERY: Duration = Duration::from_millis(100);
 
 /// Sends tasks to the lane threads, which exit when this is dropped.
-pub struct BackgroundThreads {
+pub(crate) struct BackgroundThreads {
     /// Indexed by lane.
     threads: [mpsc::Sender<BackgroundTask>; TaskLane::ALL.len()],
     scrubs: mpsc::Sender<Arc<TreeView>>,
@@ -27,17 +27,21 @@ pub struct BackgroundThreads {
 
 impl BackgroundThreads {
     /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree lane.
-    pub fn start(disk: &Arc<FileDisk>, server: &Arc<ServerShared>, apply: Option<Option<usize>>) -> std::io::Result<BackgroundThreads> {
+    pub(crate) fn start(
+        disk: &Arc<FileDisk>,
+        server: &Arc<ServerShared>,
+        apply: Option<Option<usize>>,
+    ) -> std::io::Result<BackgroundThreads> {
         let apply = |lane| apply.filter(|_| lane == TaskLane::Tree);
         let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, apply(lane), disk.clone(), server.clone()));
         Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], scrubs: spawn_scrubs(server.clone())? })
     }
 
-    pub fn send(&self, task: BackgroundTask) {
+    pub(crate) fn send(&self, task: BackgroundTask) {
         self.threads[task.lane() as usize].send(task).expect("the background threads outlive the cores");
     }
 
-    pub fn scrub(&self, view: Arc<TreeView>) {
+    pub(crate) fn scrub(&self, view: Arc<TreeView>) {
         self.scrubs.send(view).expect("the background threads outlive the cores");
     }
 }
@@ -57,7 +61,7 @@ fn spawn_scrubs(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<Arc<T
 }
 
 /// Starts the thread that serves one shard's long reads. It exits when the sender is dropped.
-pub fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mpsc::Sender<LongRead>> {
+pub(crate) fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Result<mpsc::Sender<LongRead>> {
     let (sender, reads) = mpsc::channel::<LongRead>();
     thread::Builder::new().name(format!("reads-{core}")).spawn(move || {
         let _abort = AbortOnPanic;

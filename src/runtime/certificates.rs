@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The TLS configuration of the HTTP thread, replaced on reload.
 #[derive(Default)]
-pub struct HttpTls {
+pub(crate) struct HttpTls {
     /// `None` without HTTPS.
     https: Mutex<Option<TlsAcceptor>>,
     /// For status requests to other servers; `None` for plain text.
@@ -27,11 +27,11 @@ pub struct HttpTls {
 }
 
 impl HttpTls {
-    pub fn https(&self) -> Option<TlsAcceptor> {
+    pub(crate) fn https(&self) -> Option<TlsAcceptor> {
         self.https.lock().expect("lock is not poisoned").clone()
     }
 
-    pub fn asks(&self) -> Option<Arc<ClientConfig>> {
+    pub(crate) fn asks(&self) -> Option<Arc<ClientConfig>> {
         self.client.lock().expect("lock is not poisoned").clone()
     }
 }
@@ -119,7 +119,7 @@ fn now_unix_s() -> i64 {
 }
 
 /// Handles to the reloadable TLS state.
-pub struct Certificates {
+pub(crate) struct Certificates {
     /// The polling thread; unpark it to reload immediately. `None` if there are no files to watch.
     pub watcher: Option<Thread>,
     pub links: Arc<SharedPeerCredentials>,
@@ -127,7 +127,7 @@ pub struct Certificates {
 }
 
 /// Loads the certificates for clients, HTTPS and peer links, and starts the polling thread.
-pub fn start(server: &Arc<ServerShared>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
+pub(crate) fn start(server: &Arc<ServerShared>, config: &Arc<Config>) -> Result<Certificates, CertificatesError> {
     let (current, http) = (SharedPeerCredentials::new(PeerCredentials::of_secret(None)), Arc::new(HttpTls::default()));
     let mut polls: Vec<ReloadPoll> = Vec::new();
     if config.client.takes_tls() {

@@ -46,7 +46,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
 /// Control message for a core.
-pub enum CoreMessage {
+pub(crate) enum CoreMessage {
     /// Use these certificates for new TLS sessions.
     Certificates(TlsAcceptor),
     /// Accept clients on this listener.
@@ -105,7 +105,7 @@ pub enum CoreMessage {
 }
 
 /// Control message for the core that runs the pipeline.
-pub enum PipelineMessage {
+pub(crate) enum PipelineMessage {
     /// Every core has its view of the tree: the log may be written.
     Begin,
     /// The threads that establish peer links have started.
@@ -138,7 +138,7 @@ pub enum PipelineMessage {
 
 /// One core's stats, for four-letter commands and HTTP.
 #[derive(Clone, Default)]
-pub struct CoreReport {
+pub(crate) struct CoreReport {
     pub core: usize,
     pub stats: ShardStats,
     pub zxid: Zxid,
@@ -182,10 +182,10 @@ pub struct CoreReport {
 }
 
 /// Internal command that collects and clears the samples. Clients cannot send it.
-pub const TAKE: [u8; 4] = *b"\0tak";
+pub(crate) const TAKE: [u8; 4] = *b"\0tak";
 
 /// Handle through which other threads reach one core's event loop.
-pub struct CoreHandle {
+pub(crate) struct CoreHandle {
     pub sleep: SleepFlag,
     pub waker: Arc<Waker>,
     /// True while every commit must wake the core.
@@ -199,7 +199,7 @@ pub struct CoreHandle {
 }
 
 impl CoreHandle {
-    pub fn new() -> io::Result<CoreHandle> {
+    pub(crate) fn new() -> io::Result<CoreHandle> {
         Ok(CoreHandle {
             sleep: SleepFlag::default(),
             waker: Arc::new(Waker::new()?),
@@ -212,17 +212,17 @@ impl CoreHandle {
     }
 
     /// Registers the I/O ring that the core's thread has created.
-    pub fn set_ring(&self, ring: RawFd) {
+    pub(crate) fn set_ring(&self, ring: RawFd) {
         self.ring.set(ring).expect("a core has one ring");
     }
 
     /// Records a loop iteration.
-    pub fn on_iteration(&self, now: ClockReading) {
+    pub(crate) fn on_iteration(&self, now: ClockReading) {
         self.last_iteration_ms.store(now.ms, Ordering::Relaxed);
     }
 
     /// Wakes the core, if it is asleep, using the caller's ring. Call this after publishing something for it.
-    pub fn wake(&self, with: &mut IoRing) {
+    pub(crate) fn wake(&self, with: &mut IoRing) {
         if self.sleep.claim() {
             match self.ring.get() {
                 Some(ring) => with.wake(*ring),
@@ -232,19 +232,19 @@ impl CoreHandle {
     }
 
     /// Queues a message and wakes the core.
-    pub fn post(&self, message: CoreMessage) {
+    pub(crate) fn post(&self, message: CoreMessage) {
         self.mailbox.lock().expect("lock poisoned").push(message);
         self.waker.ring();
     }
 
     /// Takes all queued messages, in order.
-    pub fn take_messages(&self) -> Vec<CoreMessage> {
+    pub(crate) fn take_messages(&self) -> Vec<CoreMessage> {
         std::mem::take(&mut *self.mailbox.lock().expect("lock poisoned"))
     }
 }
 
 /// State shared by all threads of one server.
-pub struct ServerShared {
+pub(crate) struct ServerShared {
     pub cores: Vec<CoreHandle>,
     /// Index of the core that runs the pipeline: 0, or the one after the shards if it is dedicated.
     pub pipeline: usize,
@@ -279,7 +279,13 @@ pub struct ServerShared {
 
 impl ServerShared {
     /// Creates `shards` cores for clients, then one for the pipeline if `dedicated`, then one for ZooKeeper learners if `learners`.
-    pub fn new(shards: usize, dedicated: bool, learners: bool, audit: Option<AuditLog>, plan: ResourcePlan) -> io::Result<ServerShared> {
+    pub(crate) fn new(
+        shards: usize,
+        dedicated: bool,
+        learners: bool,
+        audit: Option<AuditLog>,
+        plan: ResourcePlan,
+    ) -> io::Result<ServerShared> {
         let count = shards + usize::from(dedicated) + usize::from(learners);
         Ok(ServerShared {
             cores: (0..count).map(|_| CoreHandle::new()).collect::<io::Result<_>>()?,
@@ -305,7 +311,7 @@ impl ServerShared {
         })
     }
 
-    pub fn now(&self) -> ClockReading {
+    pub(crate) fn now(&self) -> ClockReading {
         // A wall clock before 1970 is not set, so 0 will do.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let us = self.started.elapsed().as_micros() as u64;
@@ -313,12 +319,12 @@ impl ServerShared {
     }
 
     /// Returns the core that runs the pipeline.
-    pub fn pipeline_core(&self) -> &CoreHandle {
+    pub(crate) fn pipeline_core(&self) -> &CoreHandle {
         &self.cores[self.pipeline]
     }
 
     /// Returns the longest time since any core's last loop iteration. Cores that are still loading are ignored.
-    pub fn silent_ms(&self) -> u64 {
+    pub(crate) fn silent_ms(&self) -> u64 {
         let now_ms = self.now().ms;
         let turned = self.cores.iter().map(|core| core.last_iteration_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
         turned.map(|ms| now_ms.saturating_sub(ms)).max().unwrap_or(0)
@@ -328,45 +334,45 @@ impl ServerShared {
         self.ready.load(Ordering::Acquire)
     }
 
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.serving.load(Ordering::Acquire)
     }
 
     /// Returns the leader, if any. Everything committed before it was set has been published.
-    pub fn leader(&self) -> Option<ReportedLeader> {
+    pub(crate) fn leader(&self) -> Option<ReportedLeader> {
         *self.leader.lock().expect("lock poisoned")
     }
 
-    pub fn set_leader(&self, leader: Option<ReportedLeader>) {
+    pub(crate) fn set_leader(&self, leader: Option<ReportedLeader>) {
         *self.leader.lock().expect("lock poisoned") = leader;
     }
 
     /// Posts to the core that runs the pipeline.
-    pub fn post_pipeline(&self, message: PipelineMessage) {
+    pub(crate) fn post_pipeline(&self, message: PipelineMessage) {
         self.cores[self.pipeline].post(CoreMessage::Pipeline(message));
     }
 
     /// Returns the client rate limits.
-    pub fn rates(&self) -> Arc<RateLimiter> {
+    pub(crate) fn rates(&self) -> Arc<RateLimiter> {
         self.rates.lock().expect("lock poisoned").clone()
     }
 
     /// Replaces the rate limits, which all shards share.
-    pub fn set_rates(&self, rates: RateLimiter) {
+    pub(crate) fn set_rates(&self, rates: RateLimiter) {
         let rates = Arc::new(rates);
         *self.rates.lock().expect("lock poisoned") = rates.clone();
         self.post_all(|| CoreMessage::Rates(rates.clone()));
     }
 
     /// Posts to every core.
-    pub fn post_all(&self, message: impl Fn() -> CoreMessage) {
+    pub(crate) fn post_all(&self, message: impl Fn() -> CoreMessage) {
         self.cores.iter().for_each(|core| core.post(message()));
     }
 }
 
 /// Certificate status for monitoring.
 #[derive(Default)]
-pub struct CertificateState {
+pub(crate) struct CertificateState {
     /// Expiry of the client port's certificate and of the peer certificate, in Unix seconds; 0 if there is none.
     pub(crate) expires_unix_s: [AtomicI64; 2],
     /// True if files have changed and are unusable.
@@ -375,20 +381,20 @@ pub struct CertificateState {
 
 impl CertificateState {
     /// Returns the earliest expiry among the server's certificates, or `None` if it has none.
-    pub fn expires_unix_s(&self) -> Option<i64> {
+    pub(crate) fn expires_unix_s(&self) -> Option<i64> {
         self.expires_unix_s.iter().map(|at| at.load(Ordering::Relaxed)).filter(|at| *at != 0).min()
     }
 }
 
 /// The result of processing a token.
-pub struct KerberosResult {
+pub(crate) struct KerberosResult {
     pub conn: ConnId,
     pub step: KerberosStep,
     pub exchange: Box<KerberosExchange<gssapi::GssAcceptor>>,
 }
 
 /// The origin of an admin request.
-pub enum FourLetterRequester {
+pub(crate) enum FourLetterRequester {
     /// A connection that sent a four-letter command. It receives text.
     Client { core: usize, conn: ConnId, address: Option<IpAddr> },
     /// Another member, over an authenticated peer link. It needs no whitelist for `fourletter::OWN`. The callback receives the text.
@@ -398,7 +404,7 @@ pub enum FourLetterRequester {
 }
 
 /// A four-letter command, which selects the action and the stats to collect.
-pub struct FourLetterRequest {
+pub(crate) struct FourLetterRequest {
     pub asker: FourLetterRequester,
     pub word: [u8; 4],
     /// The bytes after the command.

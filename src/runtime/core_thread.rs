@@ -38,7 +38,7 @@ const EXECUTOR_IO_BYTES: usize = 64 << 10;
 const EXECUTOR_RING_DEPTH: usize = 128;
 const EXECUTOR_PREEMPT: Duration = Duration::from_secs(3600);
 /// Arguments of a core's thread.
-pub struct CoreThreadArgs {
+pub(crate) struct CoreThreadArgs {
     pub host: IoBackend,
     pub links: ShardChannels,
     /// Set on the pipeline core: its ring ends, and a sender for each core that waits for its first view of the tree.
@@ -59,14 +59,14 @@ pub struct CoreThreadArgs {
 }
 
 /// A thread that runs a core's loop.
-pub enum CoreThread {
+pub(crate) enum CoreThread {
     Hosted(ExecutorJoinHandle<()>),
     Plain(JoinHandle<()>),
 }
 
 impl CoreThread {
     /// Waits for the thread to exit.
-    pub fn join(self) {
+    pub(crate) fn join(self) {
         // A panic in the thread has already aborted the process.
         match self {
             CoreThread::Hosted(thread) => drop(thread.join()),
@@ -76,7 +76,7 @@ impl CoreThread {
 }
 
 /// Starts the thread, pinned to `cpu` if given.
-pub fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
+pub(crate) fn spawn(args: CoreThreadArgs, cpu: Option<usize>) -> Result<CoreThread, StartError> {
     let name = thread_name(args.links.core, args.links.server.shards);
     match args.host {
         IoBackend::Uring if args.links.server.plan.has_executors => spawn_hosted(args, cpu).map(CoreThread::Hosted),

@@ -24,7 +24,7 @@ pub enum KerberosError {
 }
 
 /// A client's token, to be processed.
-pub struct KerberosRequest {
+pub(crate) struct KerberosRequest {
     core: usize,
     conn: ConnId,
     /// `None` for the first token.
@@ -33,7 +33,7 @@ pub struct KerberosRequest {
 }
 
 /// Starts the thread if a keytab is configured.
-pub fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
+pub(crate) fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mpsc::Sender<KerberosRequest>>, KerberosError> {
     let Some(service) = &sasl.kerberos else { return Ok(None) };
     let keys = GssCredential::open(&service.keytab, service.principal.as_deref()).map_err(KerberosError::Keys)?;
     let naming = sasl.naming().map_err(KerberosError::Keys)?;
@@ -57,22 +57,22 @@ pub fn start(server: &Arc<ServerShared>, sasl: &SaslConfig) -> Result<Option<mps
 
 /// One core's exchanges that are waiting for the client's next token.
 #[derive(Default)]
-pub struct KerberosExchanges(HashMap<ConnId, Box<KerberosExchange<GssAcceptor>>>);
+pub(crate) struct KerberosExchanges(HashMap<ConnId, Box<KerberosExchange<GssAcceptor>>>);
 
 impl KerberosExchanges {
     /// Sends a token to the Kerberos thread.
-    pub fn ask(&mut self, to: &mpsc::Sender<KerberosRequest>, core: usize, conn: ConnId, bytes: Vec<u8>) {
+    pub(crate) fn ask(&mut self, to: &mpsc::Sender<KerberosRequest>, core: usize, conn: ConnId, bytes: Vec<u8>) {
         // The thread outlives every core.
         let _ = to.send(KerberosRequest { core, conn, exchange: self.0.remove(&conn), bytes });
     }
 
     /// Stores the exchange until the client's next token.
-    pub fn keep(&mut self, conn: ConnId, exchange: Box<KerberosExchange<GssAcceptor>>) {
+    pub(crate) fn keep(&mut self, conn: ConnId, exchange: Box<KerberosExchange<GssAcceptor>>) {
         self.0.insert(conn, exchange);
     }
 
     /// Drops the exchange of a closed connection.
-    pub fn remove(&mut self, conn: ConnId) {
+    pub(crate) fn remove(&mut self, conn: ConnId) {
         self.0.remove(&conn);
     }
 }

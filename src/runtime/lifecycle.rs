@@ -23,9 +23,9 @@ use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 /// Exit code for corrupt data.
-pub const EXIT_CORRUPT: u8 = 3;
+pub(crate) const EXIT_CORRUPT: u8 = 3;
 /// Exit code after a disk failure. Service managers rely on it.
-pub const EXIT_DISK_FAILED: i32 = 4;
+pub(crate) const EXIT_DISK_FAILED: i32 = 4;
 
 /// Reason why the server did not start. Displays as one line with a remedy.
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +137,7 @@ impl From<LoadError> for StartError {
 }
 
 /// Lifecycle event that the main thread waits for.
-pub enum LifecycleEvent {
+pub(crate) enum LifecycleEvent {
     /// One more core has its view of the tree.
     Loaded,
     Failed(StartError),
@@ -152,7 +152,7 @@ pub enum LifecycleEvent {
 }
 
 /// Aborts the process if the thread panics, even in builds that unwind.
-pub struct AbortOnPanic;
+pub(crate) struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
@@ -163,13 +163,13 @@ impl Drop for AbortOnPanic {
 }
 
 /// Exits after a disk failure. Nothing more is sent to clients or peers, since it could depend on data that is not durable.
-pub fn die(failure: &dyn Display) -> ! {
+pub(crate) fn die(failure: &dyn Display) -> ! {
     logging::announce_fatal(format_args!("{failure}. Exiting; no acknowledged write is lost if the disk retains the data it has synced"));
     std::process::exit(EXIT_DISK_FAILED)
 }
 
 /// Exits because a step that only a restart can repeat has run out of a resource. Service managers restart the server.
-pub fn give_up(shortage: &dyn Display) -> ! {
+pub(crate) fn give_up(shortage: &dyn Display) -> ! {
     logging::announce_fatal(format_args!("{shortage}. Exiting; the disk has not failed, so the server can be started again"));
     std::process::exit(1)
 }
@@ -215,7 +215,7 @@ pub(crate) fn pause_after_repeated_restarts() {
 }
 
 /// Re-executes this program in the same process.
-pub fn restart(why: &str) -> ! {
+pub(crate) fn restart(why: &str) -> ! {
     logging::announce(format_args!("restarting: {why}"));
     let arguments = RESTART_ARGUMENTS.get_or_init(|| std::env::args_os().skip(1).collect());
     let restarts = format!("{} {}", restarts_in_a_row().saturating_add(1), unix_s());

@@ -7,10 +7,10 @@ use crate::tls_layer::PortTransport;
 use std::fmt;
 
 /// Bound sockets that refuse connections until `open` is called.
-pub struct ClientListeners(Vec<(TcpListenSocket, PortTransport)>);
+pub(crate) struct ClientListeners(Vec<(TcpListenSocket, PortTransport)>);
 
 impl ClientListeners {
-    pub fn bind(config: &Config) -> Result<ClientListeners, ListenError> {
+    pub(crate) fn bind(config: &Config) -> Result<ClientListeners, ListenError> {
         let port = match (config.client.plaintext, config.client.tls_on_port) {
             (true, true) => PortTransport::Either,
             (true, false) => PortTransport::Plain,
@@ -24,7 +24,7 @@ impl ClientListeners {
     }
 
     /// Starts listening with the given `backlog`, and tells `cores` to accept connections.
-    pub fn open(&self, backlog: u32, cores: &[CoreHandle]) -> Result<(), ListenError> {
+    pub(crate) fn open(&self, backlog: u32, cores: &[CoreHandle]) -> Result<(), ListenError> {
         for (listener, port) in &self.0 {
             listener.listen(backlog)?;
             cores.iter().for_each(|core| core.post(CoreMessage::Serve(listener.fd(), *port)));
@@ -33,7 +33,7 @@ impl ClientListeners {
     }
 
     /// Stops listening, so that new clients are refused immediately and try another server.
-    pub fn shut(&self) {
+    pub(crate) fn shut(&self) {
         self.0.iter().for_each(|(listener, _)| listener.interrupt());
     }
 }

@@ -35,7 +35,7 @@ pub struct PreparedData {
 }
 
 /// A tree that is loaded ahead of the pipeline's thread.
-pub enum SnapshotPreload {
+pub(crate) enum SnapshotPreload {
     Loading(JoinHandle<Option<(SnapshotPointer, TreeState)>>),
     /// From [`PreparedData`].
     Loaded(Box<TreeState>),
@@ -43,7 +43,7 @@ pub enum SnapshotPreload {
 
 impl SnapshotPreload {
     /// Starts loading on a new thread, which adds its progress to `read_bytes`. Its verdict saves recovery from reading the file too.
-    pub fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
+    pub(crate) fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
         let (on_verified, verified) = mpsc::channel();
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
@@ -60,7 +60,7 @@ impl SnapshotPreload {
     }
 
     /// Waits for the load, and returns the state if it starts from the `wanted` snapshot.
-    pub fn finish(self, wanted: Option<SnapshotPointer>) -> Option<TreeState> {
+    pub(crate) fn finish(self, wanted: Option<SnapshotPointer>) -> Option<TreeState> {
         match self {
             SnapshotPreload::Loading(loader) => {
                 let (pointer, state) = loader.join().expect("the loader thread panicked")?;
@@ -114,7 +114,7 @@ fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
 
 /// Applies the committed batches after the snapshot that `state` was loaded from. Records those that the change files lack, and
 /// calls `report` with the bytes read so far.
-pub fn replay_log(
+pub(crate) fn replay_log(
     disk: &FileDisk,
     recovered: &RecoveredLog,
     state: TreeState,

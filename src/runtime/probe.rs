@@ -40,7 +40,7 @@ pub enum ProbeError {
 pub const EPOLL_COST: &str = "uses more CPU per write";
 
 /// Chooses the I/O backend for `cores` threads, and prints a notice when falling back to epoll.
-pub fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, ProbeError> {
+pub(crate) fn choose(wanted: IoRuntime, cores: usize) -> Result<IoBackend, ProbeError> {
     if wanted == IoRuntime::Epoll {
         return Ok(IoBackend::Epoll);
     }

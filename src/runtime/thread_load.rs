@@ -16,10 +16,10 @@ const WINDOW_MS: u64 = 4000;
 /// A thread's count of the time in which it had a CPU but no work.
 #[derive(Default)]
 #[repr(align(128))]
-pub struct PollTime(AtomicU64);
+pub(crate) struct PollTime(AtomicU64);
 
 impl PollTime {
-    pub fn add(&self, time: Duration) {
+    pub(crate) fn add(&self, time: Duration) {
         self.0.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
 }
@@ -86,7 +86,7 @@ impl MonitoredThread {
 
 /// The monitored threads of one server.
 #[derive(Default)]
-pub struct ThreadMonitor(Mutex<Vec<MonitoredThread>>);
+pub(crate) struct ThreadMonitor(Mutex<Vec<MonitoredThread>>);
 
 impl ThreadMonitor {
     fn threads(&self) -> MutexGuard<'_, Vec<MonitoredThread>> {
@@ -94,7 +94,7 @@ impl ThreadMonitor {
     }
 
     /// Starts monitoring the calling thread.
-    pub fn register(&self, name: &str) -> Arc<PollTime> {
+    pub(crate) fn register(&self, name: &str) -> Arc<PollTime> {
         let poll_time = Arc::<PollTime>::default();
         if let Ok(task) = std::fs::read_link("/proc/thread-self") {
             let (schedstat, mut threads) = (Path::new("/proc").join(task).join("schedstat"), self.threads());
@@ -114,7 +114,7 @@ impl ThreadMonitor {
     }
 
     /// Advances the window of the utilization to the last call of [`ThreadMonitor::stats`], which was made at `now_ms`.
-    pub fn tick(&self, now_ms: u64) {
+    pub(crate) fn tick(&self, now_ms: u64) {
         self.threads().iter_mut().for_each(|thread| thread.history.tick(now_ms));
     }
 }

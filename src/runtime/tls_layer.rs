@@ -8,11 +8,11 @@ use falconer_core::conn_id::ConnId;
 use std::collections::VecDeque;
 
 /// First byte of a TLS handshake record. No ConnectRequest or four-letter command starts with it.
-pub const HANDSHAKE_RECORD: u8 = 0x16;
+pub(crate) const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// The transports that a port accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PortTransport {
+pub(crate) enum PortTransport {
     Plain,
     Tls,
     Either,
@@ -33,7 +33,7 @@ struct TlsLayerSlot {
 }
 
 /// The result of passing received bytes through the TLS layer.
-pub enum TlsInput<'a> {
+pub(crate) enum TlsInput<'a> {
     /// Plaintext for the connection; may be empty.
     Text(&'a [u8]),
     /// The connection must be closed.
@@ -42,7 +42,7 @@ pub enum TlsInput<'a> {
 
 /// The TLS state of one shard's connections, indexed by connection slot.
 #[derive(Default)]
-pub struct TlsLayer {
+pub(crate) struct TlsLayer {
     /// `None` if no port accepts TLS.
     acceptor: Option<TlsAcceptor>,
     slots: Vec<Option<TlsLayerSlot>>,
@@ -57,20 +57,20 @@ pub struct TlsLayer {
 
 impl TlsLayer {
     /// Uses `acceptor` for new sessions, and queues the existing ones for re-verification against it.
-    pub fn set_acceptor(&mut self, acceptor: TlsAcceptor) {
+    pub(crate) fn set_acceptor(&mut self, acceptor: TlsAcceptor) {
         self.acceptor = Some(acceptor);
         let sessions = self.slots.iter().flatten().filter(|slot| matches!(slot.transport, ConnTransport::Tls(_)));
         self.to_reverify = sessions.map(|slot| slot.conn).collect();
     }
 
     /// Re-verifies the next queued connection, which must be closed on error. Returns `None` if the queue is empty.
-    pub fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
+    pub(crate) fn reverify_next(&mut self) -> Option<(ConnId, Result<(), TlsSessionError>)> {
         let (conn, acceptor) = (self.to_reverify.pop()?, self.acceptor.clone()?);
         Some((conn, self.session_of(conn).map_or(Ok(()), |session| session.reverify(&acceptor))))
     }
 
     /// Registers a new connection on a port of the given kind.
-    pub fn insert(&mut self, conn: ConnId, port: PortTransport) {
+    pub(crate) fn insert(&mut self, conn: ConnId, port: PortTransport) {
         if conn.slot() >= self.slots.len() {
             self.slots.resize_with(conn.slot() + 1, || None);
         }
@@ -88,17 +88,17 @@ impl TlsLayer {
     }
 
     /// Removes a closed connection.
-    pub fn remove(&mut self, conn: ConnId) {
+    pub(crate) fn remove(&mut self, conn: ConnId) {
         self.slots[conn.slot()] = None;
     }
 
     /// Returns true if the connection is known to be plaintext.
-    pub fn is_plain(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_plain(&self, conn: ConnId) -> bool {
         matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Plain, .. }))
     }
 
     /// Returns true if the connection uses TLS.
-    pub fn is_tls(&self, conn: ConnId) -> bool {
+    pub(crate) fn is_tls(&self, conn: ConnId) -> bool {
         matches!(self.slots.get(conn.slot()), Some(Some(TlsLayerSlot { transport: ConnTransport::Tls(_), .. })))
     }
 
@@ -110,7 +110,7 @@ impl TlsLayer {
     }
 
     /// Processes bytes received on a connection that is not known to be plaintext.
-    pub fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> TlsInput<'a> {
+    pub(crate) fn open<'a>(&'a mut self, conn: ConnId, bytes: &'a mut [u8]) -> TlsInput<'a> {
         if matches!(&self.slots[conn.slot()], Some(TlsLayerSlot { transport: ConnTransport::Unknown, .. })) {
             let is_tls = bytes.first() == Some(&HANDSHAKE_RECORD);
             self.insert(conn, if is_tls { PortTransport::Tls } else { PortTransport::Plain });
@@ -131,12 +131,12 @@ impl TlsLayer {
     }
 
     /// Returns true if handshakes or re-verifications are queued.
-    pub fn are_waiting(&self) -> bool {
+    pub(crate) fn are_waiting(&self) -> bool {
         !self.waiting.is_empty() || !self.to_reverify.is_empty()
     }
 
     /// Returns the next connection whose handshake can advance.
-    pub fn next_waiting(&mut self) -> Option<ConnId> {
+    pub(crate) fn next_waiting(&mut self) -> Option<ConnId> {
         loop {
             let conn = self.waiting.pop_front()?;
             // The connection may have closed and its slot been reused.
@@ -149,7 +149,7 @@ impl TlsLayer {
 
     /// Advances the connection's handshake. Once it completes, returns the name in the client's certificate, if one was presented, and any
     /// plaintext that followed.
-    pub fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, TlsInput<'_>) {
+    pub(crate) fn shake_hands(&mut self, conn: ConnId) -> (Option<String>, TlsInput<'_>) {
         let mut text = std::mem::take(&mut self.plaintext);
         text.clear();
         let Some(session) = self.session_of(conn) else { return (None, TlsInput::Text(&[])) };
@@ -160,12 +160,12 @@ impl TlsLayer {
     }
 
     /// Returns true if the TLS session has records of its own to send.
-    pub fn has_outgoing(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn has_outgoing(&mut self, conn: ConnId) -> bool {
         self.session_of(conn).is_some_and(|session| session.has_outgoing())
     }
 
     /// Returns the bytes to send for `text`. `last` is true if no more output follows.
-    pub fn seal(&mut self, conn: ConnId, mut text: Vec<u8>, last: bool) -> Vec<u8> {
+    pub(crate) fn seal(&mut self, conn: ConnId, mut text: Vec<u8>, last: bool) -> Vec<u8> {
         let mut sealed = std::mem::take(&mut self.spare);
         let Some(session) = self.session_of(conn) else { return text };
         session.seal(&text, last, &mut sealed);

@@ -19,7 +19,7 @@ pub(crate) struct SimArchive {
 }
 
 impl SimArchive {
-    pub fn new(disk: Rc<SimDisk>, hub: Arc<FeedHub>, seed: u64) -> SimArchive {
+    pub(crate) fn new(disk: Rc<SimDisk>, hub: Arc<FeedHub>, seed: u64) -> SimArchive {
         let mut rng = SimRng::new(seed ^ 0xa4c1);
         let is_limited = rng.chance(40);
         if is_limited {
@@ -30,7 +30,7 @@ impl SimArchive {
     }
 
     /// Changes the limits and runs the writer, each at random.
-    pub fn tick(&mut self, now_ms: u64) {
+    pub(crate) fn tick(&mut self, now_ms: u64) {
         let Some(rng) = &mut self.rng else { return };
         if rng.chance(10) {
             let bytes_max = *rng.pick(&[0, 8 << 10, 64 << 10, 256 << 20]);
@@ -44,7 +44,7 @@ impl SimArchive {
         }
     }
 
-    pub fn read(&mut self, pipeline: &Pipeline, hash_seed: u64, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
+    pub(crate) fn read(&mut self, pipeline: &Pipeline, hash_seed: u64, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
         let source = pipeline.backup_source().map(|source| source.into_archive_source(hash_seed, self.free_memory_bytes));
         let (writes, rebuilds) = (source.is_some(), self.hub.stats().rebuilds);
         let reply = self.archive.read(source, read, now_ms);

@@ -67,7 +67,7 @@ pub(crate) struct SimConsumer {
 }
 
 impl SimConsumer {
-    pub fn new(is_watcher: bool, checker: &ClientChecker, mut rng: SimRng) -> SimConsumer {
+    pub(crate) fn new(is_watcher: bool, checker: &ClientChecker, mut rng: SimRng) -> SimConsumer {
         let credentials = *rng.pick(&[&b"bob:secret"[..], b"eve:x", SUPER]);
         // A watcher's live events would include a staged backup, which a replay omits.
         let path = *rng.pick(if is_watcher { &["/a", "/b", "/e"][..] } else { &["/", "/", "/", "/a", "/b"] });
@@ -90,12 +90,12 @@ impl SimConsumer {
         }
     }
 
-    pub fn is_watcher(&self) -> bool {
+    pub(crate) fn is_watcher(&self) -> bool {
         matches!(self.role, Role::Watcher(_))
     }
 
     /// Starts the handshake on a new connection.
-    pub fn connect(&mut self, now_ms: u64) {
+    pub(crate) fn connect(&mut self, now_ms: u64) {
         (self.has_session, self.is_gone, self.heard_ms) = (false, false, now_ms);
         let last_zxid_seen = match &mut self.role {
             Role::Feed(feed) => {
@@ -115,7 +115,7 @@ impl SimConsumer {
     }
 
     /// Sends whatever is due, or drops the connection.
-    pub fn act(&mut self, checker: &ClientChecker, now_ms: u64) {
+    pub(crate) fn act(&mut self, checker: &ClientChecker, now_ms: u64) {
         let drops_in = if self.is_watcher() { 400 } else { 60 };
         self.is_gone |= now_ms > self.heard_ms + TIMEOUT_MS * 2 / 3 || !self.behaves && self.rng.below(drops_in) == 0;
         if self.is_gone || !self.has_session {
@@ -160,7 +160,7 @@ impl SimConsumer {
     }
 
     /// Handles one frame, without its length prefix.
-    pub fn receive(&mut self, frame: &[u8], checker: &ClientChecker, context: ConsumerContext) {
+    pub(crate) fn receive(&mut self, frame: &[u8], checker: &ClientChecker, context: ConsumerContext) {
         self.is_gone |= !self.behaves && self.rng.below(300) == 0;
         if self.is_gone {
             return;
@@ -242,7 +242,7 @@ impl SimConsumer {
     }
 
     /// Asserts that the consumer has everything up to `zxid`.
-    pub fn assert_caught_up(&self, checker: &ClientChecker, zxid: Zxid) {
+    pub(crate) fn assert_caught_up(&self, checker: &ClientChecker, zxid: Zxid) {
         match &self.role {
             Role::Feed(feed) => checker.consumer_caught_up(&self.interest, feed.position.map(|position| position.zxid), zxid),
             Role::Watcher(progress) => progress.iter().for_each(|progress| checker.watcher_caught_up(&self.interest, progress, zxid)),

@@ -19,12 +19,12 @@ fn from_environment<T: std::str::FromStr>(name: &str) -> Option<T> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
 }
 
-pub async fn any_fault() {
+pub(crate) async fn any_fault() {
     rounds(round).await;
 }
 
 /// Runs rounds with consecutive seeds until the time is up.
-pub async fn rounds(round: impl AsyncFn(u64, Instant)) {
+pub(crate) async fn rounds(round: impl AsyncFn(u64, Instant)) {
     let minutes: Option<u64> = from_environment("FALCONER_FAULT_MINUTES");
     let first = from_environment("FALCONER_FAULT_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     let end = Instant::now() + minutes.map_or(SHORT, |minutes| Duration::from_secs(60 * minutes));

@@ -16,7 +16,7 @@ fn found(writes: &[Write], counter: &[(i32, u64)]) -> Vec<String> {
     history.violations
 }
 
-pub async fn forged_histories_are_detected() {
+pub(crate) async fn forged_histories_are_detected() {
     let sound = [write(1, 5, 7), write(2, 6, 6), write(7, 8, 8)];
     assert_eq!(found(&sound, &[(1, 10), (2, 20), (1, 10)]), Vec::<String>::new(), "concurrent writes may commit in any order");
     let stale = [write(1, 2, 7), write(3, 4, 6)];
@@ -29,7 +29,7 @@ pub async fn forged_histories_are_detected() {
 }
 
 /// Wipes every disk so that the servers bootstrap a new ensemble. The checks must report the lost writes on each server.
-pub async fn lost_data_is_detected() {
+pub(crate) async fn lost_data_is_detected() {
     let mut ensemble = Ensemble::start();
     let load = Load::start(&ensemble.hosts(0), 2, Duration::from_millis(2), 1).await;
     load.wait_for_writes(60).await;

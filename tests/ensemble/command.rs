@@ -33,7 +33,7 @@ fn wait_until_ports_close(base_port: u16) {
 }
 
 /// The command prints a ready line, reports a server that dies while the others keep serving, and finds its data after a restart.
-pub async fn one_command() {
+pub(crate) async fn one_command() {
     let dir = data_dir();
     let base = free_base_port();
     let hosts = client_ports(base).map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
@@ -65,7 +65,7 @@ pub async fn one_command() {
 }
 
 /// Killing the command with SIGKILL also stops its servers.
-pub async fn no_orphans() {
+pub(crate) async fn no_orphans() {
     let (dir, base) = (data_dir(), free_base_port());
     let (mut command, _) = start(dir.path(), base);
     command.signal("-KILL");

@@ -190,7 +190,7 @@ fn snapshots(corruption: &mut Corruption, newest: usize) {
 }
 
 /// Applies a random row of [`ROWS`] and returns its description, or `None` if the directory has too little data.
-pub fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Option<&'static str> {
+pub(crate) fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Option<&'static str> {
     let has_enough = newest_segment(dir).1.len() > 8 && !files(dir, "snapshot.").is_empty();
     let (what, inject, _) = ROWS.choose(random).filter(|_| has_enough)?;
     Corruption::to(dir, *inject);
@@ -198,7 +198,7 @@ pub fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Option<&'s
 }
 
 /// Flips a bit in an entry of the newest segment. Avoids the last entries, which no later frame proves durable.
-pub fn flip_some_entry(dir: &Path, number: usize) {
+pub(crate) fn flip_some_entry(dir: &Path, number: usize) {
     let (path, frames, _) = newest_segment(dir);
     if frames.len() > 8 {
         let at = frames[number % (frames.len() - 4)];
@@ -214,7 +214,7 @@ fn spec() -> EnsembleSpec {
 
 /// Applies each kind of corruption to the leader or a follower while the other servers acknowledge writes. The server must recover
 /// without operator action.
-pub async fn corruption_on_one_server() {
+pub(crate) async fn corruption_on_one_server() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 31).await;
     for (round, (what, inject, expected)) in ROWS.iter().enumerate() {
@@ -243,7 +243,7 @@ pub async fn corruption_on_one_server() {
 }
 
 /// Corrupts a different entry in every log and starts all servers at once. They must repair each other.
-pub async fn different_entries_corrupt_on_all() {
+pub(crate) async fn different_entries_corrupt_on_all() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 33).await;
     load.wait_for_writes(3 * WRITES_BETWEEN_FAULTS).await;
@@ -265,7 +265,7 @@ pub async fn different_entries_corrupt_on_all() {
 }
 
 /// Corrupts the same entry on all servers. Each must report it and no leader may be elected, until one server has the entry again.
-pub async fn same_entry_corrupt_on_all() {
+pub(crate) async fn same_entry_corrupt_on_all() {
     let mut ensemble = Ensemble::of(&spec());
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 32).await;
     load.wait_for_writes(3 * WRITES_BETWEEN_FAULTS).await;

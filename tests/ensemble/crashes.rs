@@ -16,7 +16,7 @@ async fn load(ensemble: &Ensemble, seed: u64) -> Load {
     Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, seed).await
 }
 
-pub async fn kill_9_of_the_leader() {
+pub(crate) async fn kill_9_of_the_leader() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 1).await;
     for _ in 0..5 {
@@ -30,7 +30,7 @@ pub async fn kill_9_of_the_leader() {
     load.stop().await.check("kill -9 of the leader", &mut ensemble).await;
 }
 
-pub async fn kill_9_of_a_follower() {
+pub(crate) async fn kill_9_of_a_follower() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 2).await;
     for _ in 0..5 {
@@ -44,7 +44,7 @@ pub async fn kill_9_of_a_follower() {
     load.stop().await.check("kill -9 of a follower", &mut ensemble).await;
 }
 
-pub async fn kill_9_of_all() {
+pub(crate) async fn kill_9_of_all() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 3).await;
     for round in 0..5 {
@@ -63,7 +63,7 @@ pub async fn kill_9_of_all() {
 }
 
 /// A paused leader is replaced, and steps down when it resumes.
-pub async fn pauses_of_the_leader() {
+pub(crate) async fn pauses_of_the_leader() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 4).await;
     for pause_ms in [100, 300, 700, 1500, 3000] {
@@ -78,7 +78,7 @@ pub async fn pauses_of_the_leader() {
 }
 
 /// Restarts the servers one at a time with SIGTERM. Each must shut down within the time limit.
-pub async fn a_rolling_restart() {
+pub(crate) async fn a_rolling_restart() {
     let mut timing = Timing::default();
     while timing.next_attempt() {
         restart_each_twice(&mut timing).await;
@@ -105,13 +105,13 @@ async fn restart_each_twice(timing: &mut Timing) {
 /// Environment variable that names the second binary for [`an_upgrade_and_back`].
 const OTHER_BUILD: &str = "FALCONER_OTHER_BIN";
 
-pub fn missing_other_build() -> Option<String> {
+pub(crate) fn missing_other_build() -> Option<String> {
     std::env::var_os(OTHER_BUILD).is_none().then(|| format!("{OTHER_BUILD} names no other build"))
 }
 
 /// Upgrades the servers to this build one at a time, and downgrades them again. Once all run this build, the ensemble may adopt a
 /// protocol version that the other build cannot read. The other build must then reject the data directory without changing it.
-pub async fn an_upgrade_and_back() {
+pub(crate) async fn an_upgrade_and_back() {
     let [before, this] = [std::env::var_os(OTHER_BUILD).expect("the variable was checked"), crate::process::binary()];
     let mut ensemble = Ensemble::prepare(&EnsembleSpec::voters(3));
     for id in ensemble.ids() {
@@ -165,7 +165,7 @@ fn data_version(ensemble: &Ensemble, id: u16) -> u32 {
 }
 
 /// Stops all servers with SIGTERM and starts them again.
-pub async fn a_full_restart() {
+pub(crate) async fn a_full_restart() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 6).await;
     for _ in 0..2 {
@@ -185,7 +185,7 @@ pub async fn a_full_restart() {
 
 /// Followers relay to the observers. When a source dies or hangs, its observers switch to another one and their clients stay
 /// connected.
-pub async fn observers_whose_source_dies() {
+pub(crate) async fn observers_whose_source_dies() {
     let settings = "[replication]\nfeed_observers = true\n".into();
     let mut ensemble = Ensemble::of(&EnsembleSpec { observers: 2, settings, ..EnsembleSpec::voters(3) });
     let load = Load::start(&ensemble.hosts(3), SESSIONS, PAUSE, 10).await;
@@ -222,7 +222,7 @@ pub async fn observers_whose_source_dies() {
 }
 
 /// A server that lost its disk fetches all data and is readmitted, so that it forms a quorum with the leader.
-pub async fn a_wiped_server() {
+pub(crate) async fn a_wiped_server() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 7).await;
     load.wait_for_writes(2 * WRITES_BETWEEN_FAULTS).await;
@@ -242,7 +242,7 @@ pub async fn a_wiped_server() {
 
 /// Replaces each disk in turn with an empty one, in two rounds. After the first round, the original data exists only as replicated
 /// copies.
-pub async fn every_disk_replaced() {
+pub(crate) async fn every_disk_replaced() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 9).await;
     for _ in 0..2 {
@@ -262,7 +262,7 @@ pub async fn every_disk_replaced() {
 }
 
 /// With `replication.linearizable_reads`, reads without a sync are linearizable on every server, including a deposed leader.
-pub async fn linearizable_reads() {
+pub(crate) async fn linearizable_reads() {
     let settings = "[replication]\nlinearizable_reads = true\n".into();
     let mut ensemble = Ensemble::of(&EnsembleSpec { settings, ..EnsembleSpec::voters(3) });
     let load = Load::without_sync(&ensemble.hosts(0), SESSIONS, PAUSE, 8).await;

@@ -22,7 +22,7 @@ const VOLUME_MIB: u64 = 1024;
 /// Transactions between snapshots, few enough that snapshots and log segments rotate continuously.
 const SNAPSHOT_TXNS: u32 = 300;
 
-pub async fn any_disk() {
+pub(crate) async fn any_disk() {
     campaign::rounds(round).await;
 }
 

@@ -36,7 +36,7 @@ fn volumes(make: impl Fn() -> Result<Volume, String>) -> Vec<Volume> {
 }
 
 /// Cuts the power during writes, to one server at a time and then to all at once.
-pub async fn power_loss() {
+pub(crate) async fn power_loss() {
     let volumes = volumes(|| Volume::on_loop_device(LOOP_DEVICE_MIB));
     let mut ensemble = start(&volumes);
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 21).await;
@@ -94,18 +94,18 @@ enum Writes {
 }
 
 /// The other servers keep serving. The full follower stops serving clients, and catches up once it has space.
-pub async fn a_full_disk_under_a_follower() {
+pub(crate) async fn a_full_disk_under_a_follower() {
     full_disk_under_one("a full disk under a follower", false, Writes::NewNodes, 22).await;
 }
 
 /// The follower falls behind the retained logs and must fetch a snapshot once it has space. The snapshot arrives before the follower
 /// has logged the batches that it received earlier.
-pub async fn a_follower_left_behind_by_large_writes() {
+pub(crate) async fn a_follower_left_behind_by_large_writes() {
     full_disk_under_one("a follower left behind by large writes", false, Writes::OneNode, 28).await;
 }
 
 /// Leadership moves to a server with free space.
-pub async fn a_full_disk_under_the_leader() {
+pub(crate) async fn a_full_disk_under_the_leader() {
     full_disk_under_one("a full disk under the leader", true, Writes::NewNodes, 24).await;
 }
 
@@ -150,12 +150,12 @@ async fn full_disk_under_one(name: &str, leads: bool, writes: Writes, seed: u64)
 }
 
 /// Writes that grow the tree are rejected and reads continue. Writes resume without a restart once there is space.
-pub async fn full_disks_under_all() {
+pub(crate) async fn full_disks_under_all() {
     full_disks_under("full disks under all", 3, 23).await;
 }
 
 /// The one server with free space is not a quorum, so growth must be rejected before the full disks block all commits.
-pub async fn full_disks_under_two() {
+pub(crate) async fn full_disks_under_two() {
     full_disks_under("full disks under two", 2, 25).await;
 }
 
@@ -184,7 +184,7 @@ async fn full_disks_under(name: &str, full: usize, seed: u64) {
 }
 
 /// A leader whose disk hangs steps down. It rejoins as a follower when the disk responds, and no write is lost.
-pub async fn hanging_disks_under_leaders() {
+pub(crate) async fn hanging_disks_under_leaders() {
     let mut timing = Timing::default();
     while timing.next_attempt() {
         freeze_three_leaders(&mut timing).await;
@@ -213,7 +213,7 @@ async fn freeze_three_leaders(timing: &mut Timing) {
 
 /// A write error terminates the server with a message and a dedicated exit code, as does a read error at the next start. The other
 /// servers keep serving, and the server rejoins once its disk works.
-pub async fn failing_disks_under_leaders() {
+pub(crate) async fn failing_disks_under_leaders() {
     let volumes = volumes(|| Volume::on_loop_device(LOOP_DEVICE_MIB));
     let mut ensemble = start(&volumes);
     let load = Load::start(&ensemble.hosts(0), SESSIONS, PAUSE, 27).await;

@@ -11,7 +11,7 @@ use zookeeper_client as zk;
 
 /// Outcome of a write as its client knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Done { version: i32, zxid: i64 },
     Rejected,
     Unknown,
@@ -19,7 +19,7 @@ pub enum Outcome {
 
 /// A write by one session. Times are nanoseconds on one monotonic clock.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub(crate) struct Write {
     pub session: usize,
     pub path: String,
     pub called: u64,
@@ -36,20 +36,20 @@ impl std::fmt::Display for Write {
 
 /// A node with a single writer: its last known state and the possible state after a write of unknown outcome, as (version, value).
 #[derive(Clone, Debug)]
-pub struct Node {
+pub(crate) struct Node {
     pub path: String,
     pub acknowledged: Option<(i32, u64)>,
     pub possible: Option<(i32, u64)>,
 }
 
 impl Node {
-    pub fn new(path: String, state: (i32, u64), outcome: Outcome) -> Node {
+    pub(crate) fn new(path: String, state: (i32, u64), outcome: Outcome) -> Node {
         let mut node = Node { path, acknowledged: None, possible: None };
         node.changed(state, outcome);
         node
     }
 
-    pub fn changed(&mut self, state: (i32, u64), outcome: Outcome) {
+    pub(crate) fn changed(&mut self, state: (i32, u64), outcome: Outcome) {
         match outcome {
             Outcome::Done { .. } => self.acknowledged = Some(state),
             Outcome::Unknown => self.possible = Some(state),
@@ -60,7 +60,7 @@ impl Node {
 
 /// Two nodes created in one multi.
 #[derive(Clone, Debug)]
-pub struct Pair {
+pub(crate) struct Pair {
     pub paths: [String; 2],
     pub value: u64,
     pub outcome: Outcome,
@@ -68,13 +68,13 @@ pub struct Pair {
 
 /// An observed version of the shared counter, and its value.
 #[derive(Clone, Copy, Debug)]
-pub struct Observed {
+pub(crate) struct Observed {
     pub version: i32,
     pub value: u64,
 }
 
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     pub writes: Vec<Write>,
     pub nodes: Vec<Node>,
     pub pairs: Vec<Pair>,
@@ -88,7 +88,7 @@ pub struct History {
 
 impl History {
     /// Runs all checks against every running server and panics on a violation. The servers must be able to serve.
-    pub async fn check(mut self, name: &str, ensemble: &mut Ensemble) {
+    pub(crate) async fn check(mut self, name: &str, ensemble: &mut Ensemble) {
         self.collect_violations(ensemble).await;
         let (registers, abandoned) = self.registers.windows();
         let (stall_ms, end_ms) = self.longest_stall();
@@ -104,7 +104,7 @@ impl History {
     }
 
     /// Runs all checks and appends their findings to `violations`.
-    pub async fn collect_violations(&mut self, ensemble: &mut Ensemble) {
+    pub(crate) async fn collect_violations(&mut self, ensemble: &mut Ensemble) {
         ensemble.wait_until_all_serve();
         self.check_responses();
         // Panics with the register's history if it is not linearizable.
@@ -119,7 +119,7 @@ impl History {
     }
 
     /// Runs the checks that need only the recorded responses.
-    pub fn check_responses(&mut self) {
+    pub(crate) fn check_responses(&mut self) {
         self.check_order();
         self.check_counter();
     }

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use zookeeper_client as zk;
 
 /// Exceeds every outage that a test causes, so no session may expire.
-pub const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of private nodes that a session keeps using.
 const NODES_IN_USE: usize = 20;
 
@@ -41,13 +41,13 @@ impl Shared {
 }
 
 /// A running set of sessions.
-pub struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     sessions: Vec<JoinHandle<Session>>,
 }
 
 /// Returns the outcome of a write that failed with `error`.
-pub fn outcome(error: &zk::Error) -> Outcome {
+pub(crate) fn outcome(error: &zk::Error) -> Outcome {
     match error {
         zk::Error::NoNode
         | zk::Error::NodeExists
@@ -61,11 +61,11 @@ pub fn outcome(error: &zk::Error) -> Outcome {
     }
 }
 
-pub fn persistent() -> zk::CreateOptions<'static> {
+pub(crate) fn persistent() -> zk::CreateOptions<'static> {
     zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all())
 }
 
-pub async fn connect(hosts: &str) -> zk::Client {
+pub(crate) async fn connect(hosts: &str) -> zk::Client {
     // Tolerates servers that are partitioned or paused.
     let connector = || zk::Client::connector().with_session_timeout(SESSION_TIMEOUT).with_connection_timeout(Duration::from_secs(3));
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -91,12 +91,12 @@ async fn ensure(client: &zk::Client, path: &str) {
 
 impl Load {
     /// Starts sessions that connect to any of `hosts` and wait for `pause` between requests.
-    pub async fn start(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
+    pub(crate) async fn start(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
         Load::begin(hosts, sessions, pause, seed, true).await
     }
 
     /// Like `start`, but reads registers without a sync. For servers with linearizable reads.
-    pub async fn without_sync(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
+    pub(crate) async fn without_sync(hosts: &str, sessions: usize, pause: Duration, seed: u64) -> Load {
         Load::begin(hosts, sessions, pause, seed, false).await
     }
 
@@ -128,16 +128,16 @@ impl Load {
     }
 
     /// Returns the milliseconds since the load started.
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.shared.now() / 1_000_000
     }
 
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
     /// Waits until `more` additional writes are acknowledged.
-    pub async fn wait_for_writes(&self, more: u64) {
+    pub(crate) async fn wait_for_writes(&self, more: u64) {
         let (target, deadline) = (self.acknowledged() + more, Instant::now() + Duration::from_secs(60));
         while self.acknowledged() < target {
             assert!(
@@ -150,7 +150,7 @@ impl Load {
     }
 
     /// Stops the load and waits for requests in flight, which needs a serving ensemble. Panics if a session panicked.
-    pub async fn stop(self) -> History {
+    pub(crate) async fn stop(self) -> History {
         self.shared.stop.store(true, Ordering::Relaxed);
         let mut history = History::default();
         for session in self.sessions {
@@ -411,11 +411,11 @@ fn is_session_lost(error: &zk::Error) -> bool {
 }
 
 /// Encodes a value as node data. Some values are padded so that batch sizes vary.
-pub fn data(value: u64) -> String {
+pub(crate) fn data(value: u64) -> String {
     format!("{value} {}", "x".repeat((value % 7 * 100) as usize))
 }
 
-pub fn value_of(data: &[u8]) -> u64 {
+pub(crate) fn value_of(data: &[u8]) -> u64 {
     let text = std::str::from_utf8(data).unwrap_or_default();
     text.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::process::Command;
 
 /// One namespace per server, one for the router, and a link from this process to the router.
-pub struct Namespaces {
+pub(crate) struct Namespaces {
     name: String,
     /// Second octet of all addresses. 10.NET.SERVER.0/24 joins a server to the router, and 10.NET.0.0/24 joins this process to it.
     net: u8,
@@ -19,7 +19,7 @@ fn ip(words: &str) -> Result<(), String> {
 }
 
 impl Namespaces {
-    pub fn new(servers: u16) -> Result<Namespaces, String> {
+    pub(crate) fn new(servers: u16) -> Result<Namespaces, String> {
         let pid = std::process::id();
         let made = Namespaces { name: format!("falconer-{pid}"), net: 100 + (pid % 100) as u8, servers };
         made.build()?;
@@ -54,23 +54,23 @@ impl Namespaces {
         Ok(())
     }
 
-    pub fn address(&self, server: u16) -> Ipv4Addr {
+    pub(crate) fn address(&self, server: u16) -> Ipv4Addr {
         Ipv4Addr::new(10, self.net, server as u8, 2)
     }
 
     /// Returns the command prefix that runs a program in this server's namespace.
-    pub fn inside(&self, server: u16) -> Vec<String> {
+    pub(crate) fn inside(&self, server: u16) -> Vec<String> {
         ["ip", "netns", "exec", &format!("{}-{server}", self.name)].map(str::to_owned).to_vec()
     }
 
     /// Drops all packets from `from` to `to`.
-    pub fn cut(&self, from: u16, to: u16) {
+    pub(crate) fn cut(&self, from: u16, to: u16) {
         let (from, to) = (self.address(from), self.address(to));
         ip(&format!("-n {}-r rule add from {from} to {to} blackhole", self.name))
             .expect("the router takes rules: the prerequisite was probed");
     }
 
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         for from in 1..=self.servers {
             for to in 1..=self.servers {
                 // Most of these rules do not exist.
@@ -90,7 +90,7 @@ impl Drop for Namespaces {
 }
 
 /// Returns the reason why network namespaces are unavailable, or `None` if they work.
-pub fn missing() -> Option<String> {
+pub(crate) fn missing() -> Option<String> {
     let probe = || {
         let namespaces = Namespaces::new(2)?;
         ip(&format!("-n {}-r rule add from 10.0.0.1 to 10.0.0.2 blackhole", namespaces.name))

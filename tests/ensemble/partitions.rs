@@ -15,7 +15,7 @@ async fn load(ensemble: &Ensemble, seed: u64) -> Load {
 }
 
 /// The other servers replace an isolated leader. It steps down, and rejoins when the partition heals.
-pub async fn an_isolated_leader() {
+pub(crate) async fn an_isolated_leader() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 11).await;
     for _ in 0..3 {
@@ -32,7 +32,7 @@ pub async fn an_isolated_leader() {
 }
 
 /// Cuts links in one direction only.
-pub async fn one_way_partitions() {
+pub(crate) async fn one_way_partitions() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 12).await;
     for from_leader in [true, false] {
@@ -55,7 +55,7 @@ pub async fn one_way_partitions() {
 }
 
 /// Partitions two servers from each other while both still reach the third.
-pub async fn a_partition_between_two() {
+pub(crate) async fn a_partition_between_two() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 13).await;
     for (one, other) in [(1, 2), (2, 3), (3, 1)] {
@@ -70,7 +70,7 @@ pub async fn a_partition_between_two() {
 }
 
 /// Delays links and repeatedly resets them, also in the middle of frames.
-pub async fn resets_and_delays() {
+pub(crate) async fn resets_and_delays() {
     let mut ensemble = Ensemble::start();
     let load = load(&ensemble, 14).await;
     for round in 0..12 {
@@ -86,7 +86,7 @@ pub async fn resets_and_delays() {
 }
 
 /// Silently drops the leader's packets: in both directions, then in each direction alone.
-pub async fn lost_packets() {
+pub(crate) async fn lost_packets() {
     let namespaces = Namespaces::new(3).expect("the prerequisite was probed");
     let place = |id| Host { address: namespaces.address(id), prefix: namespaces.inside(id) };
     let mut ensemble = Ensemble::of(&EnsembleSpec { placement: Some((1..=3).map(place).collect()), ..EnsembleSpec::voters(3) });

@@ -18,7 +18,7 @@ const FIFREEZE: libc::Ioctl = 0xc004_5877_u32 as libc::Ioctl;
 const FITHAW: libc::Ioctl = 0xc004_5878_u32 as libc::Ioctl;
 
 /// A mounted file system.
-pub struct Volume {
+pub(crate) struct Volume {
     /// The backing file, or `None` for tmpfs.
     image: Option<PathBuf>,
     mount: PathBuf,
@@ -33,7 +33,7 @@ fn run(program: &str, words: &[&str]) -> Result<(), String> {
 
 impl Volume {
     /// Creates and mounts an ext4 image of `mib` MiB.
-    pub fn on_loop_device(mib: u64) -> Result<Volume, String> {
+    pub(crate) fn on_loop_device(mib: u64) -> Result<Volume, String> {
         let mut volume = Volume::prepare()?;
         let image = volume._dir.path().join("image");
         let sized = File::create(&image).and_then(|file| file.set_len(mib << 20));
@@ -45,7 +45,7 @@ impl Volume {
     }
 
     /// Mounts a tmpfs of `mib` MiB.
-    pub fn in_memory(mib: u64) -> Result<Volume, String> {
+    pub(crate) fn in_memory(mib: u64) -> Result<Volume, String> {
         let volume = Volume::prepare()?;
         run("mount", &["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs", path(&volume.mount)])?;
         Ok(volume)
@@ -63,29 +63,29 @@ impl Volume {
         run("mount", &["-o", "loop", path(image), path(&self.mount)])
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.mount
     }
 
     /// Simulates power loss: discards unsynced data and lets no further write reach stable storage.
-    pub fn power_off(&self) -> io::Result<()> {
+    pub(crate) fn power_off(&self) -> io::Result<()> {
         request(&File::open(&self.mount)?, EXT4_IOC_SHUTDOWN, &NOLOGFLUSH)
     }
 
     /// Makes every further read and write fail with EIO.
-    pub fn fail(&self) -> io::Result<()> {
+    pub(crate) fn fail(&self) -> io::Result<()> {
         request(&File::open(&self.mount)?, EXT4_IOC_SHUTDOWN, &LOGFLUSH)
     }
 
     /// Blocks all writes until the returned guard is dropped. Even SIGKILL cannot end a blocked process.
-    pub fn freeze(&self) -> io::Result<Frozen> {
+    pub(crate) fn freeze(&self) -> io::Result<Frozen> {
         let mount = File::open(&self.mount)?;
         request(&mount, FIFREEZE, &0)?;
         Ok(Frozen { mount })
     }
 
     /// Remounts the file system, which recovers from its journal. All processes that used it must have exited.
-    pub fn power_on(&self) {
+    pub(crate) fn power_on(&self) {
         // The kernel may still be closing the files of a process that was killed.
         let deadline = Instant::now() + Duration::from_secs(20);
         while let Err(what) = run("umount", &[path(&self.mount)]) {
@@ -96,7 +96,7 @@ impl Volume {
     }
 
     /// Consumes all free space until the returned guard is dropped.
-    pub fn fill(&self) -> Filling {
+    pub(crate) fn fill(&self) -> Filling {
         let file = self.mount.join("filling");
         let mut out = File::create(&file).expect("an empty file fits");
         let block = vec![b'x'; 1 << 16];
@@ -119,7 +119,7 @@ fn request(file: &File, request: libc::Ioctl, argument: &u32) -> io::Result<()> 
 }
 
 /// Guard that keeps a volume frozen.
-pub struct Frozen {
+pub(crate) struct Frozen {
     mount: File,
 }
 
@@ -130,7 +130,7 @@ impl Drop for Frozen {
 }
 
 /// Guard that keeps a volume full.
-pub struct Filling {
+pub(crate) struct Filling {
     file: PathBuf,
 }
 
@@ -145,7 +145,7 @@ fn path(path: &Path) -> &str {
 }
 
 /// Returns the reason why power loss cannot be simulated on this machine, or `None` if it can.
-pub fn missing_power_loss() -> Option<String> {
+pub(crate) fn missing_power_loss() -> Option<String> {
     static WHY: OnceLock<Option<String>> = OnceLock::new();
     let probe = || -> Result<(), String> {
         let volume = Volume::on_loop_device(16)?;
@@ -160,12 +160,12 @@ pub fn missing_power_loss() -> Option<String> {
 }
 
 /// Returns the reason why a tmpfs cannot be mounted on this machine, or `None` if it can.
-pub fn missing_tmpfs() -> Option<String> {
+pub(crate) fn missing_tmpfs() -> Option<String> {
     Volume::in_memory(1).err()
 }
 
 /// Returns the reason why a file system cannot be frozen on this machine, or `None` if it can.
-pub fn missing_freeze() -> Option<String> {
+pub(crate) fn missing_freeze() -> Option<String> {
     let probe = || -> Result<(), String> {
         let volume = Volume::on_loop_device(16)?;
         volume.freeze().map(drop).map_err(|error| format!("a file system cannot be frozen: {error}"))

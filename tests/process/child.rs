@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Arc, Mutex};
 
-pub struct Process {
+pub(crate) struct Process {
     child: Child,
     /// Complete lines from the piped output streams. Each reader thread holds a reference until its stream ends.
     output: Arc<Mutex<String>>,
@@ -13,7 +13,7 @@ pub struct Process {
 
 impl Process {
     /// Starts `command` and collects those of its output streams that are piped.
-    pub fn spawn(command: &mut Command) -> Process {
+    pub(crate) fn spawn(command: &mut Command) -> Process {
         let mut child = command.spawn().unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         let output = Arc::default();
         collect(child.stdout.take(), &output);
@@ -21,33 +21,33 @@ impl Process {
         Process { child, output }
     }
 
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub fn signal(&self, signal: &str) {
+    pub(crate) fn signal(&self, signal: &str) {
         send_signal(self.pid(), signal);
     }
 
     /// Returns the output so far.
-    pub fn output(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         self.output.lock().unwrap().clone()
     }
 
     /// Returns the whole output. Waits until the process has closed its output streams.
-    pub fn complete_output(&self) -> String {
+    pub(crate) fn complete_output(&self) -> String {
         poll(|| (Arc::strong_count(&self.output) == 1).then(|| self.output())).expect("the output ends in time")
     }
 
     /// Waits for a line of output that contains `text`, and returns it.
     #[track_caller]
-    pub fn wait_for(&self, text: &str) -> String {
+    pub(crate) fn wait_for(&self, text: &str) -> String {
         self.wait_for_line(text, |line| line.contains(text))
     }
 
     /// Waits for the process's own ready line, and returns it. `falconer ensemble` also forwards its servers' lines, with a prefix.
     #[track_caller]
-    pub fn wait_until_ready(&self) -> String {
+    pub(crate) fn wait_until_ready(&self) -> String {
         let start = format!("falconer: {SERVING}");
         self.wait_for_line(&start, |line| line.starts_with(&start))
     }
@@ -63,13 +63,13 @@ impl Process {
     }
 
     /// Returns the exit status if the process has exited.
-    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("waitpid succeeds")
     }
 
     /// Waits for the process to exit.
     #[track_caller]
-    pub fn wait(&mut self) -> ExitStatus {
+    pub(crate) fn wait(&mut self) -> ExitStatus {
         poll(|| self.exit_status()).unwrap_or_else(|| panic!("still running after {WAIT_TIMEOUT:?}:\n{}", self.output()))
     }
 }
@@ -89,6 +89,6 @@ fn collect(stream: Option<impl Read + Send + 'static>, output: &Arc<Mutex<String
 }
 
 /// Sends a signal, such as `-TERM`, to one process.
-pub fn send_signal(pid: u32, signal: &str) {
+pub(crate) fn send_signal(pid: u32, signal: &str) {
     assert!(Command::new("kill").args([signal, &pid.to_string()]).status().expect("kill runs").success());
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Size and configuration of an ensemble.
-pub struct EnsembleSpec {
+pub(crate) struct EnsembleSpec {
     pub voters: u16,
     pub observers: u16,
     pub shards: usize,
@@ -31,17 +31,17 @@ pub struct EnsembleSpec {
 
 /// A server's own address, and the command prefix that runs it there.
 #[derive(Clone)]
-pub struct Host {
+pub(crate) struct Host {
     pub address: Ipv4Addr,
     pub prefix: Vec<String>,
 }
 
 impl Host {
-    pub const LOOPBACK: Host = Host { address: Ipv4Addr::LOCALHOST, prefix: Vec::new() };
+    pub(crate) const LOOPBACK: Host = Host { address: Ipv4Addr::LOCALHOST, prefix: Vec::new() };
 }
 
 impl EnsembleSpec {
-    pub fn voters(voters: u16) -> EnsembleSpec {
+    pub(crate) fn voters(voters: u16) -> EnsembleSpec {
         EnsembleSpec {
             voters,
             observers: 0,
@@ -55,7 +55,7 @@ impl EnsembleSpec {
 }
 
 /// A server of the ensemble, running or stopped.
-pub struct Member {
+pub(crate) struct Member {
     pub id: u16,
     pub client_port: u16,
     pub data_dir: PathBuf,
@@ -78,7 +78,7 @@ impl Member {
     }
 }
 
-pub struct Ensemble {
+pub(crate) struct Ensemble {
     pub members: Vec<Member>,
     pub network: Network,
     _dir: tempfile::TempDir,
@@ -86,12 +86,12 @@ pub struct Ensemble {
 
 impl Ensemble {
     /// Starts three voters.
-    pub fn start() -> Ensemble {
+    pub(crate) fn start() -> Ensemble {
         Ensemble::of(&EnsembleSpec::voters(3))
     }
 
     /// Starts all servers and waits until each serves clients and every voter is admitted, so that any one of them may fail.
-    pub fn of(spec: &EnsembleSpec) -> Ensemble {
+    pub(crate) fn of(spec: &EnsembleSpec) -> Ensemble {
         let mut ensemble = Ensemble::prepare(spec);
         for id in ensemble.ids() {
             ensemble.launch(id);
@@ -104,7 +104,7 @@ impl Ensemble {
     }
 
     /// Writes the configuration files without starting any server.
-    pub fn prepare(spec: &EnsembleSpec) -> Ensemble {
+    pub(crate) fn prepare(spec: &EnsembleSpec) -> Ensemble {
         let dir = super::data_dir();
         let ids: Vec<u16> = (1..=spec.voters + spec.observers).collect();
         let peers: Vec<(u16, u16)> = ids.iter().map(|id| (*id, free_port())).collect();
@@ -163,22 +163,22 @@ impl Ensemble {
 
     // ---- queries
 
-    pub fn ids(&self) -> Vec<u16> {
+    pub(crate) fn ids(&self) -> Vec<u16> {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    pub fn others(&self, than: u16) -> Vec<u16> {
+    pub(crate) fn others(&self, than: u16) -> Vec<u16> {
         self.ids().into_iter().filter(|id| *id != than).collect()
     }
 
     /// Returns a connect string with all client addresses, rotated to start at index `first`.
-    pub fn hosts(&self, first: usize) -> String {
+    pub(crate) fn hosts(&self, first: usize) -> String {
         let count = self.members.len();
         let address = |index: usize| self.address(self.members[(first + index) % count].id);
         (0..count).map(address).collect::<Vec<_>>().join(",")
     }
 
-    pub fn address(&self, id: u16) -> String {
+    pub(crate) fn address(&self, id: u16) -> String {
         let member = self.member(id);
         format!("{}:{}", member.host.address, member.client_port)
     }
@@ -191,16 +191,16 @@ impl Ensemble {
         &mut self.members[usize::from(id) - 1]
     }
 
-    pub fn data_dir(&self, id: u16) -> PathBuf {
+    pub(crate) fn data_dir(&self, id: u16) -> PathBuf {
         self.member(id).data_dir.clone()
     }
 
-    pub fn runs(&self, id: u16) -> bool {
+    pub(crate) fn runs(&self, id: u16) -> bool {
         self.member(id).server.is_some()
     }
 
     /// Returns the response to a four-letter command, or an empty string if there is none.
-    pub fn four_letters(&self, id: u16, word: &str) -> String {
+    pub(crate) fn four_letters(&self, id: u16, word: &str) -> String {
         let address = SocketAddr::from((self.member(id).host.address, self.member(id).client_port));
         let request = || -> std::io::Result<String> {
             let mut stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT)?;
@@ -214,38 +214,38 @@ impl Ensemble {
     }
 
     /// Returns `leader`, `follower` or `observer`, or an empty string while the server does not serve clients.
-    pub fn mode(&self, id: u16) -> String {
+    pub(crate) fn mode(&self, id: u16) -> String {
         let response = self.four_letters(id, "srvr");
         response.lines().find_map(|line| line.strip_prefix("Mode: ")).unwrap_or_default().to_owned()
     }
 
     /// Returns the server that reports being leader. If two do, returns the one with the newer epoch.
-    pub fn leader(&self) -> Option<u16> {
+    pub(crate) fn leader(&self) -> Option<u16> {
         self.ids().into_iter().filter(|id| self.mode(*id) == "leader").max_by_key(|id| self.zxid(*id))
     }
 
     /// Returns the last zxid that the server has applied, or 0 if it does not report one.
-    pub fn zxid(&self, id: u16) -> u64 {
+    pub(crate) fn zxid(&self, id: u16) -> u64 {
         let response = self.four_letters(id, "srvr");
         let hex = response.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
         hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0)
     }
 
-    pub fn wait_for_leader(&mut self) -> u16 {
+    pub(crate) fn wait_for_leader(&mut self) -> u16 {
         self.wait_for("a leader", |ensemble| ensemble.leader())
     }
 
     /// Waits until a server is a follower and returns its id.
-    pub fn wait_for_follower(&mut self) -> u16 {
+    pub(crate) fn wait_for_follower(&mut self) -> u16 {
         self.wait_for("a follower", |ensemble| ensemble.ids().into_iter().find(|id| ensemble.mode(*id) == "follower"))
     }
 
-    pub fn wait_until_serving(&mut self, id: u16) {
+    pub(crate) fn wait_until_serving(&mut self, id: u16) {
         self.wait_for(&format!("server {id} serves"), |ensemble| (!ensemble.mode(id).is_empty()).then_some(()));
     }
 
     /// Waits until there is a leader and every running server serves clients.
-    pub fn wait_until_all_serve(&mut self) {
+    pub(crate) fn wait_until_all_serve(&mut self) {
         self.wait_for_leader();
         for id in self.ids().into_iter().filter(|id| self.runs(*id)).collect::<Vec<_>>() {
             self.wait_until_serving(id);
@@ -253,7 +253,7 @@ impl Ensemble {
     }
 
     /// Waits until every voter has caught up and is admitted.
-    pub fn wait_until_all_admitted(&mut self) {
+    pub(crate) fn wait_until_all_admitted(&mut self) {
         self.wait_for("every voter is admitted", |ensemble| {
             let metrics = ensemble.four_letters(ensemble.leader()?, "mntr");
             let metric = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
@@ -262,19 +262,19 @@ impl Ensemble {
     }
 
     /// Waits until the log of the server's current run contains `text`.
-    pub fn wait_until_logged(&mut self, id: u16, text: &str) {
+    pub(crate) fn wait_until_logged(&mut self, id: u16, text: &str) {
         self.wait_for(&format!("server {id} logs {text:?}"), |ensemble| ensemble.log(id).contains(text).then_some(()));
     }
 
     /// Waits until every server has applied what the leader had applied at the time of the call.
-    pub fn wait_until_caught_up(&mut self) {
+    pub(crate) fn wait_until_caught_up(&mut self) {
         let zxid = self.wait_for("the leader's zxid", |ensemble| Some(ensemble.zxid(ensemble.leader()?)).filter(|zxid| *zxid > 0));
         for id in self.ids() {
             self.wait_for(&format!("server {id} applies {zxid:#x}"), |ensemble| (ensemble.zxid(id) >= zxid).then_some(()));
         }
     }
 
-    pub fn wait_for<T>(&mut self, what: &str, probe: impl Fn(&Ensemble) -> Option<T>) -> T {
+    pub(crate) fn wait_for<T>(&mut self, what: &str, probe: impl Fn(&Ensemble) -> Option<T>) -> T {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(found) = probe(self) {
@@ -287,7 +287,7 @@ impl Ensemble {
     }
 
     /// Panics if a server has exited without being stopped by the test.
-    pub fn check_alive(&mut self) {
+    pub(crate) fn check_alive(&mut self) {
         for index in 0..self.members.len() {
             let ended = self.members[index].server.as_mut().and_then(|server| server.exit_status());
             assert!(ended.is_none(), "server {} exited unexpectedly ({ended:?})", self.members[index].id);
@@ -295,12 +295,12 @@ impl Ensemble {
     }
 
     /// Returns the log of a running server's current run.
-    pub fn log(&self, id: u16) -> String {
+    pub(crate) fn log(&self, id: u16) -> String {
         self.member(id).server.as_ref().expect("the server runs").output()
     }
 
     /// Returns the last lines of every server's log.
-    pub fn logs(&self) -> String {
+    pub(crate) fn logs(&self) -> String {
         let mut all = String::new();
         for member in &self.members {
             let now = member.server.as_ref().map(|server| server.output()).unwrap_or_default();
@@ -314,7 +314,7 @@ impl Ensemble {
     // ---- faults and restarts
 
     /// Starts a server without waiting for it to serve.
-    pub fn launch(&mut self, id: u16) {
+    pub(crate) fn launch(&mut self, id: u16) {
         let member = self.member_mut(id);
         assert!(member.server.is_none(), "server {id} runs");
         let mut command = member.command();
@@ -323,24 +323,24 @@ impl Ensemble {
     }
 
     /// Kills a server with SIGKILL.
-    pub fn kill(&mut self, id: u16) {
+    pub(crate) fn kill(&mut self, id: u16) {
         let server = self.take(id);
         server.kill();
     }
 
     /// Waits until a server exits by itself, and returns its exit status and log.
-    pub fn wait_for_exit(&mut self, id: u16) -> (ExitStatus, String) {
+    pub(crate) fn wait_for_exit(&mut self, id: u16) -> (ExitStatus, String) {
         let status = self.member_mut(id).server.as_mut().expect("the server runs").wait();
         (status, self.take(id).complete_output())
     }
 
     /// Kills a server unless it has already exited.
-    pub fn end(&mut self, id: u16) {
+    pub(crate) fn end(&mut self, id: u16) {
         drop(self.take(id));
     }
 
     /// Sends SIGTERM, and returns the exit status and the duration of the shutdown.
-    pub fn terminate(&mut self, id: u16) -> (ExitStatus, Duration) {
+    pub(crate) fn terminate(&mut self, id: u16) -> (ExitStatus, Duration) {
         let server = self.take(id);
         server.terminate()
     }
@@ -353,12 +353,12 @@ impl Ensemble {
         server
     }
 
-    pub fn signal(&self, id: u16, signal: &str) {
+    pub(crate) fn signal(&self, id: u16, signal: &str) {
         self.member(id).server.as_ref().expect("the server runs").signal(signal);
     }
 
     /// Replaces [`EnsembleSpec::settings`] for this server's later starts.
-    pub fn rewrite_settings(&mut self, id: u16, settings: &str) {
+    pub(crate) fn rewrite_settings(&mut self, id: u16, settings: &str) {
         let old = std::mem::replace(&mut self.member_mut(id).settings, settings.to_owned());
         let text = std::fs::read_to_string(&self.member(id).config).expect("the configuration exists");
         std::fs::write(&self.member(id).config, text.replacen(&format!("\n{old}\n"), &format!("\n{settings}\n"), 1))
@@ -366,31 +366,31 @@ impl Ensemble {
     }
 
     /// Sets the binary for this server's later starts.
-    pub fn use_binary(&mut self, id: u16, binary: OsString) {
+    pub(crate) fn use_binary(&mut self, id: u16, binary: OsString) {
         self.member_mut(id).binary = binary;
     }
 
-    pub fn pause(&mut self, id: u16) {
+    pub(crate) fn pause(&mut self, id: u16) {
         let member = self.member_mut(id);
         member.server.as_ref().expect("the server runs").signal("-STOP");
         member.paused = true;
     }
 
-    pub fn resume(&mut self, id: u16) {
+    pub(crate) fn resume(&mut self, id: u16) {
         let member = self.member_mut(id);
         member.server.as_ref().expect("the server runs").signal("-CONT");
         member.paused = false;
     }
 
     /// Deletes the data of a stopped server.
-    pub fn wipe(&mut self, id: u16) {
+    pub(crate) fn wipe(&mut self, id: u16) {
         let member = self.member(id);
         assert!(member.server.is_none(), "server {id} runs");
         remove_contents(&member.data_dir);
     }
 
     /// Starts a server that is expected to fail, and returns its exit code and log.
-    pub fn fails_to_start(&mut self, id: u16) -> (Option<i32>, String) {
+    pub(crate) fn fails_to_start(&mut self, id: u16) -> (Option<i32>, String) {
         let output = self.member(id).command().output().expect("the server binary starts");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     }

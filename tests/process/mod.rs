@@ -4,12 +4,12 @@
 #![allow(dead_code)] // each test binary uses a part of it
 
 mod child;
-pub mod ensemble;
-pub mod network;
-pub mod timing;
+pub(crate) mod ensemble;
+pub(crate) mod network;
+pub(crate) mod timing;
 
 #[allow(unused_imports)] // as above
-pub use child::{Process, send_signal};
+pub(crate) use child::{Process, send_signal};
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -23,16 +23,16 @@ use std::time::{Duration, Instant};
 use zookeeper_client as zk;
 
 /// One server process.
-pub struct Server {
+pub(crate) struct Server {
     process: Process,
     pub address: String,
 }
 
 /// Timeout for any expected condition, generous enough for a loaded machine.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The line that a server prints once it serves clients and, in an ensemble, is admitted.
-pub const SERVING: &str = "serving clients on";
+pub(crate) const SERVING: &str = "serving clients on";
 
 /// Claims a TCP port against other tests, in this process or another, by binding the UDP port with the same number. The claim
 /// also holds while the server is down. Returns false if the port is claimed or in use.
@@ -51,7 +51,7 @@ fn reserve(port: u16) -> bool {
 }
 
 /// Reserves the ports of `falconer ensemble --base-port`: three in a row, and those 100 and 200 above them.
-pub fn free_base_port() -> u16 {
+pub(crate) fn free_base_port() -> u16 {
     loop {
         let base = free_port();
         if [1, 2, 100, 101, 102, 200, 201, 202].into_iter().all(|offset| reserve(base + offset)) {
@@ -61,7 +61,7 @@ pub fn free_base_port() -> u16 {
 }
 
 /// Reserves a port below the kernel's ephemeral range, so that a client that reconnects to a stopped server cannot connect to itself.
-pub fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = (std::process::id() % 10_000) as u16;
     loop {
@@ -73,12 +73,12 @@ pub fn free_port() -> u16 {
 }
 
 /// Returns the path in `FALCONER_BIN`, or else that of the binary built with this test.
-pub fn binary() -> OsString {
+pub(crate) fn binary() -> OsString {
     std::env::var_os("FALCONER_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_falconer").into())
 }
 
 /// Returns a command that runs a standalone server with this data directory and client port.
-pub fn command(data_dir: &Path, port: u16) -> Command {
+pub(crate) fn command(data_dir: &Path, port: u16) -> Command {
     let mut command = Command::new(binary());
     command.args(["serve", "--shards", "2", "--client-port", &port.to_string()]);
     command.arg("--data-dir").arg(data_dir);
@@ -88,28 +88,28 @@ pub fn command(data_dir: &Path, port: u16) -> Command {
 
 impl Server {
     /// Starts a server and waits until it serves clients.
-    pub fn start(data_dir: &Path, port: u16) -> Server {
+    pub(crate) fn start(data_dir: &Path, port: u16) -> Server {
         Server::spawn(command(data_dir, port), port)
     }
 
-    pub fn spawn(command: Command, port: u16) -> Server {
+    pub(crate) fn spawn(command: Command, port: u16) -> Server {
         let server = Server::launch(command, port);
         server.wait_until_ready();
         server
     }
 
     /// Starts a server without waiting for it to serve.
-    pub fn launch(mut command: Command, port: u16) -> Server {
+    pub(crate) fn launch(mut command: Command, port: u16) -> Server {
         Server { process: Process::spawn(&mut command), address: format!("127.0.0.1:{port}") }
     }
 
     /// Kills the server with SIGKILL and waits for it to exit.
-    pub fn kill(self) {
+    pub(crate) fn kill(self) {
         drop(self.process);
     }
 
     /// Sends SIGTERM, and returns the exit status and the duration of the shutdown.
-    pub fn terminate(mut self) -> (ExitStatus, Duration) {
+    pub(crate) fn terminate(mut self) -> (ExitStatus, Duration) {
         let start = Instant::now();
         self.signal("-TERM");
         (self.wait(), start.elapsed())
@@ -131,7 +131,7 @@ impl DerefMut for Server {
 }
 
 /// Calls `probe` until it returns a value. Returns `None` after [`WAIT_TIMEOUT`].
-pub fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
+pub(crate) fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let found = probe();
@@ -143,7 +143,7 @@ pub fn poll<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
 }
 
 /// Repeats an idempotent request while it fails with a lost connection, which an overloaded machine can cause at any time.
-pub async fn despite_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T, zk::Error>
+pub(crate) async fn despite_connection_loss<T, F>(request: impl Fn() -> F) -> Result<T, zk::Error>
 where
     F: Future<Output = Result<T, zk::Error>>,
 {
@@ -159,6 +159,6 @@ where
 }
 
 /// Creates a data directory under the target directory, whose file system is more likely than /tmp to support `O_DIRECT`.
-pub fn data_dir() -> tempfile::TempDir {
+pub(crate) fn data_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(PathBuf::from(env!("CARGO_TARGET_TMPDIR"))).expect("the target folder is writable")
 }

@@ -87,14 +87,14 @@ impl Shared {
 }
 
 /// All proxies of one ensemble. Dropping it stops them.
-pub struct Network {
+pub(crate) struct Network {
     shared: Arc<Shared>,
     ports: HashMap<(u16, u16), u16>,
 }
 
 impl Network {
     /// Starts proxies for servers given as (id, peer port on loopback).
-    pub fn new(servers: &[(u16, u16)]) -> Network {
+    pub(crate) fn new(servers: &[(u16, u16)]) -> Network {
         let shared = Arc::<Shared>::default();
         let mut ports = HashMap::new();
         for &(from, _) in servers {
@@ -109,17 +109,17 @@ impl Network {
     }
 
     /// Returns the proxy port that `from` dials to reach `to`.
-    pub fn port(&self, from: u16, to: u16) -> u16 {
+    pub(crate) fn port(&self, from: u16, to: u16) -> u16 {
         self.ports[&(from, to)]
     }
 
     /// Blocks all traffic from `from` to `to`.
-    pub fn cut(&self, from: u16, to: u16) {
+    pub(crate) fn cut(&self, from: u16, to: u16) {
         self.shared.direction(from, to).set(|condition| condition.cut = true);
     }
 
     /// Cuts both directions between `server` and each of the others.
-    pub fn isolate(&self, server: u16, others: impl IntoIterator<Item = u16>) {
+    pub(crate) fn isolate(&self, server: u16, others: impl IntoIterator<Item = u16>) {
         for other in others {
             self.cut(server, other);
             self.cut(other, server);
@@ -127,17 +127,17 @@ impl Network {
     }
 
     /// Delays all traffic from `from` to `to`.
-    pub fn delay(&self, from: u16, to: u16, delay: Duration) {
+    pub(crate) fn delay(&self, from: u16, to: u16, delay: Duration) {
         self.shared.direction(from, to).set(|condition| condition.delay = delay);
     }
 
     /// Resets every connection between the two servers.
-    pub fn reset(&self, one: u16, other: u16) {
+    pub(crate) fn reset(&self, one: u16, other: u16) {
         self.shared.end(|between| between == (one, other) || between == (other, one));
     }
 
     /// Removes all cuts and delays.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         self.shared.directions.lock().unwrap().values().for_each(|direction| direction.set(|condition| *condition = Condition::default()));
     }
 }

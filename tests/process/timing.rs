@@ -17,7 +17,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 /// Counts a test's attempts and collects the bounds that the current attempt missed.
 #[derive(Default)]
-pub struct Timing {
+pub(crate) struct Timing {
     attempts: u32,
     missed: Vec<String>,
 }
@@ -25,7 +25,7 @@ pub struct Timing {
 impl Timing {
     /// Returns true if the test must run another attempt. Panics if every attempt missed a bound.
     #[track_caller]
-    pub fn next_attempt(&mut self) -> bool {
+    pub(crate) fn next_attempt(&mut self) -> bool {
         if self.attempts > 0 {
             if self.missed.is_empty() {
                 return false;
@@ -41,7 +41,7 @@ impl Timing {
     }
 
     /// Asserts an upper bound on a latency or a duration. Never use it for a safety property.
-    pub fn check(&mut self, within_bound: bool, measured: String) {
+    pub(crate) fn check(&mut self, within_bound: bool, measured: String) {
         if !within_bound {
             self.missed.push(measured);
         }

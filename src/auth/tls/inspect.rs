@@ -4,8 +4,9 @@
 use super::acceptor::provider;
 use super::certificate::Certificate;
 use super::error::TlsConfigError;
+use super::host_name::matches_host;
 use super::identity::{TlsRole, certified_key};
-use super::link::{BadCertificate, matches_host};
+use super::link::BadCertificate;
 use super::trust::{TrustStore, verify_handshake_signatures};
 use super::{ClientAuth, KeyStore, TlsPolicy};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};

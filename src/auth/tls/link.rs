@@ -7,17 +7,17 @@
 use super::acceptor::provider;
 use super::certificate::Certificate;
 use super::crypto::FAST_GROUPS;
-use super::end_entity::EndEntity;
 use super::error::TlsConfigError;
+use super::host_name::matches_host;
 use super::identity::{TlsRole, certified_key};
 use super::trust::{TrustStore, verify_handshake_signatures};
 use super::{ClientAuth, KeyStore, TlsPolicy, TlsSessionError};
+use rustls::client::Resumption;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CertificateError, ClientConfig, ClientConnection, Connection, DistinguishedName, Error, ServerConfig, ServerConnection};
@@ -180,25 +180,6 @@ impl PeerTlsConfig {
             return Err(BadCertificate::Purpose);
         }
         Ok(servers.filter(|(_, host)| !verification.checks_names || matches_host(own, host)).map(|(server, _)| server).collect())
-    }
-}
-
-/// Returns true if the certificate matches `host`. Uses the common name if there are no alternative names, as in ZooKeeper's manual.
-pub(super) fn matches_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let Some(fields) = Certificate::read(certificate) else { return false };
-    if fields.alternative_names.is_none() {
-        return fields.common_name().is_some_and(|name| matches_common_name(&name, host));
-    }
-    let certificate = &EndEntity::new(certificate).der;
-    let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host)) else { return false };
-    verify_server_name(&parsed, &name).is_ok()
-}
-
-/// A wildcard stands for the first label of a host name.
-pub(super) fn matches_common_name(name: &str, host: &str) -> bool {
-    match name.strip_prefix("*.").zip(host.split_once('.')) {
-        Some((domain, (_, rest))) => host.parse::<std::net::IpAddr>().is_err() && domain.eq_ignore_ascii_case(rest),
-        None => name.eq_ignore_ascii_case(host),
     }
 }
 

@@ -11,6 +11,7 @@ mod crypto;
 pub mod der;
 mod end_entity;
 mod error;
+mod host_name;
 mod identity;
 mod inspect;
 mod link;

@@ -195,7 +195,7 @@ fn client_certificates_are_verified() {
 
 #[test]
 fn a_wildcard_in_a_common_name_matches_one_label() {
-    let matches = super::link::matches_common_name;
+    let matches = super::host_name::matches_common_name;
     assert!(matches("*.example.com", "zk1.EXAMPLE.com"));
     assert!(!matches("*.example.com", "example.com") && !matches("*.example.com", "a.b.example.com") && !matches("*.0.0.1", "127.0.0.1"));
 }

@@ -25,7 +25,7 @@ pub(super) const CREDENTIAL_FLAGS: &[&str] =
 /// Target and credentials of a command that only reads from the admin port.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
-pub struct HttpArguments {
+pub(super) struct HttpArguments {
     /// Client ports of the ensemble; the admin port is discovered from the first that responds. Default: $FALCONER_SERVER, or
     /// 127.0.0.1:2181.
     #[arg(long, value_name = "HOST:PORT,...")]
@@ -41,7 +41,7 @@ pub struct HttpArguments {
 
 /// Options for the admin port.
 #[derive(Args, Clone, Debug, Default)]
-pub struct AdminPort {
+pub(crate) struct AdminPort {
     /// Use these admin ports instead of discovering one. They must belong to the ensemble of --server, if that is given. Default:
     /// $FALCONER_HTTP.
     #[arg(long, value_name = "URL,...")]

@@ -20,10 +20,10 @@ use falconer_wire::zxid::Zxid;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub const NOTHING_RESTORABLE: &str = "Nothing in this backup can be restored";
+pub(super) const NOTHING_RESTORABLE: &str = "Nothing in this backup can be restored";
 
 /// The files of one backup, oldest first.
-pub struct BackupArchive {
+pub(super) struct BackupArchive {
     pub path: PathBuf,
     /// Never empty.
     pub bases: Vec<BaseSnapshot>,
@@ -35,7 +35,7 @@ pub struct BackupArchive {
 }
 
 /// A base with a corrupt header.
-pub struct UnreadableBase {
+pub(super) struct UnreadableBase {
     pub zxid: Zxid,
     pub path: PathBuf,
     pub error: String,
@@ -55,16 +55,16 @@ fn numbered(dir: &Path, ending: &str) -> io::Result<Vec<(Zxid, PathBuf)>> {
     Ok(found)
 }
 
-pub fn base_name(zxid: Zxid) -> String {
+pub(super) fn base_name(zxid: Zxid) -> String {
     format!("{zxid:016x}.base")
 }
 
-pub fn changes_name(zxid: Zxid) -> String {
+pub(super) fn changes_name(zxid: Zxid) -> String {
     format!("{zxid:016x}.changes")
 }
 
 impl BackupArchive {
-    pub fn open(path: &Path) -> Result<BackupArchive, CliError> {
+    pub(super) fn open(path: &Path) -> Result<BackupArchive, CliError> {
         if std::fs::metadata(path).map_err(file_error(path))?.is_file() {
             let (bases, coverage) = (vec![BaseSnapshot::open(path)?], Some(Coverage::default()));
             return Ok(BackupArchive { path: path.into(), bases, unreadable: Vec::new(), changes: Vec::new(), coverage });
@@ -103,7 +103,7 @@ impl BackupArchive {
     }
 
     /// Wraps the log that was downloaded from a running server, and the snapshot at which it starts.
-    pub fn of_server(base: BaseSnapshot, log: PathBuf) -> BackupArchive {
+    pub(super) fn of_server(base: BaseSnapshot, log: PathBuf) -> BackupArchive {
         BackupArchive {
             path: PathBuf::new(),
             changes: vec![(base.position.zxid, log)],
@@ -113,23 +113,23 @@ impl BackupArchive {
         }
     }
 
-    pub fn newest(&self) -> &BaseSnapshot {
+    pub(super) fn newest(&self) -> &BaseSnapshot {
         self.bases.last().expect("an archive has a base")
     }
 
     /// Returns the batches that follow `base`.
-    pub fn after(&self, base: &BaseSnapshot) -> BatchReader {
+    pub(super) fn after(&self, base: &BaseSnapshot) -> BatchReader {
         let first = self.changes.iter().rposition(|(zxid, _)| *zxid <= base.position.zxid);
         BatchReader::new(&self.changes[first.unwrap_or(self.changes.len())..], base.position)
     }
 
     /// Loads `base` as the start of a replay.
-    pub fn start(&self, base: &BaseSnapshot) -> Result<BackupReplay, CliError> {
+    pub(super) fn start(&self, base: &BaseSnapshot) -> Result<BackupReplay, CliError> {
         Ok(BackupReplay::new(base.load(|_| ())?, self.after(base)))
     }
 
     /// Replays up to `moment`, or to the end of the backup if it is `None`.
-    pub fn state_at(&self, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
+    pub(super) fn state_at(&self, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
         let base = match moment {
             None => self.newest(),
             Some(moment) => {
@@ -152,7 +152,7 @@ impl BackupArchive {
     }
 
     /// Continues `replay` like [`BackupArchive::state_at`]. It skips gaps that end before `moment`.
-    pub fn advance(&self, mut replay: BackupReplay, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
+    pub(super) fn advance(&self, mut replay: BackupReplay, moment: Option<PointInTime>) -> Result<BackupReplay, CliError> {
         while !replay.forward(moment.unwrap_or(PointInTime::END), |_, _, _| Ok(()))? && !self.ends_after(&replay, moment) {
             match (self.base_after(&replay), moment) {
                 (Some(next), Some(moment)) if !self.starts_by(next, moment)? => {
@@ -167,7 +167,7 @@ impl BackupArchive {
     }
 
     /// For a replay that has run out of batches: returns true if its state was still current at `moment`.
-    pub fn ends_after(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> bool {
+    pub(super) fn ends_after(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> bool {
         match moment {
             Some(PointInTime::Zxid(zxid)) => zxid <= replay.state.applied(),
             _ if self.coverage.is_none() => true,
@@ -177,12 +177,12 @@ impl BackupArchive {
     }
 
     /// For a replay that has run out of batches: returns the base at which the backup continues after the gap.
-    pub fn base_after(&self, replay: &BackupReplay) -> Option<&BaseSnapshot> {
+    pub(super) fn base_after(&self, replay: &BackupReplay) -> Option<&BaseSnapshot> {
         self.bases.iter().find(|base| base.position.zxid > replay.state.applied())
     }
 
     /// For a replay that has run out of batches and bases: fails if it was to reach a `moment`, or if a file is missing.
-    pub fn check_end(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> Result<(), CliError> {
+    pub(super) fn check_end(&self, replay: &BackupReplay, moment: Option<PointInTime>) -> Result<(), CliError> {
         let end = replay.state.applied();
         if let Some((start, path)) = self.changes.iter().find(|(start, _)| *start > end) {
             return Err(damaged(path, &format!("the transactions between zxid {end} and the start of this file, {start}, are missing")));
@@ -197,7 +197,7 @@ impl BackupArchive {
     }
 
     /// For a replay that has run out of batches: fails if the gap before `next` is due to a missing or truncated file.
-    pub fn check_gap(&self, replay: &BackupReplay, next: &BaseSnapshot) -> Result<(), CliError> {
+    pub(super) fn check_gap(&self, replay: &BackupReplay, next: &BaseSnapshot) -> Result<(), CliError> {
         let end = replay.state.applied();
         let recorded = self.coverage.as_ref().and_then(|coverage| coverage.continued_after(end));
         let later_file = self.changes.iter().map(|(start, _)| *start).find(|start| *start > end && *start < next.position.zxid);
@@ -210,7 +210,7 @@ impl BackupArchive {
     }
 
     /// Returns true if `base` is the state at `moment` or an earlier one.
-    pub fn starts_by(&self, base: &BaseSnapshot, moment: PointInTime) -> Result<bool, CliError> {
+    pub(super) fn starts_by(&self, base: &BaseSnapshot, moment: PointInTime) -> Result<bool, CliError> {
         Ok(match moment {
             PointInTime::Zxid(zxid) => base.position.zxid <= zxid,
             PointInTime::Time(ms) => {
@@ -258,12 +258,12 @@ impl BackupArchive {
     }
 
     /// Returns the earliest time at which `base` is known to have been the current state.
-    pub fn start_ms(&self, base: &BaseSnapshot) -> Option<i64> {
+    pub(super) fn start_ms(&self, base: &BaseSnapshot) -> Option<i64> {
         self.coverage.as_ref()?.start_ms(base.position.zxid).or_else(|| base.written_ms())
     }
 
     /// Returns the latest time at which the state of `replay` is known to have been current.
-    pub fn end_ms(&self, replay: &BackupReplay) -> Option<i64> {
+    pub(super) fn end_ms(&self, replay: &BackupReplay) -> Option<i64> {
         self.coverage.as_ref().and_then(|coverage| coverage.end_ms(replay.state.applied())).max(replay.time_ms)
     }
 
@@ -272,7 +272,7 @@ impl BackupArchive {
     }
 
     /// Describes the gap between the end of `replay` and `next`.
-    pub fn gap_text(&self, replay: &BackupReplay, next: &BaseSnapshot) -> String {
+    pub(super) fn gap_text(&self, replay: &BackupReplay, next: &BaseSnapshot) -> String {
         format!("has a gap from {} to {}", point_text(replay.state.applied(), self.end_ms(replay)), self.start_text(next))
     }
 

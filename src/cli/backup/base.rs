@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct BaseSnapshot {
+pub(super) struct BaseSnapshot {
     /// `None` is the empty tree at the start of every history.
     pub path: Option<PathBuf>,
     /// 0 for the empty tree and for ZooKeeper's format.
@@ -31,7 +31,7 @@ pub struct BaseSnapshot {
 }
 
 /// Summary of a base whose checksums, records and tree digest were verified.
-pub struct VerifiedBase {
+pub(super) struct VerifiedBase {
     pub bytes: u64,
     pub nodes: usize,
     pub sessions: usize,
@@ -39,7 +39,7 @@ pub struct VerifiedBase {
 }
 
 impl BaseSnapshot {
-    pub fn open(path: &Path) -> Result<BaseSnapshot, CliError> {
+    pub(super) fn open(path: &Path) -> Result<BaseSnapshot, CliError> {
         match FileFormat::of_file(path)? {
             Some(FileFormat::ZooKeeperSnapshot(compression)) => BaseSnapshot::convert(path, compression),
             Some(FileFormat::Batches | FileFormat::JsonDump) => {
@@ -69,7 +69,7 @@ impl BaseSnapshot {
     }
 
     /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
-    pub fn load(&self, progress: impl FnMut(u64)) -> Result<TreeState, CliError> {
+    pub(super) fn load(&self, progress: impl FnMut(u64)) -> Result<TreeState, CliError> {
         let Some(path) = &self.path else { return Ok(TreeState::with_seed(true, hash_seed())) };
         let mut loader = SnapshotLoader::with_seed(true, hash_seed());
         if let Some(records) = &self.converted {
@@ -83,18 +83,18 @@ impl BaseSnapshot {
     }
 
     /// Verifies the base by loading it.
-    pub fn verify(&self, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
+    pub(super) fn verify(&self, progress: impl FnMut(u64)) -> Result<VerifiedBase, CliError> {
         let (state, file) = (self.load(progress)?, self.path.as_ref().map(std::fs::metadata).transpose()?);
         let bytes = file.map_or(0, |file| file.len());
         Ok(VerifiedBase { bytes, nodes: state.node_count(), sessions: state.session_count(), zxid: state.applied() })
     }
 
-    pub fn age(&self) -> Duration {
+    pub(super) fn age(&self) -> Duration {
         self.written_ms().map_or(Duration::MAX, |written_ms| Duration::from_millis((now_ms() - written_ms).max(0) as u64))
     }
 
     /// Returns the modification time of the file, in milliseconds since 1970.
-    pub fn written_ms(&self) -> Option<i64> {
+    pub(super) fn written_ms(&self) -> Option<i64> {
         let written = std::fs::metadata(self.path.as_ref()?).ok()?.modified().ok()?;
         Some(written.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis() as i64)
     }
@@ -102,7 +102,7 @@ impl BaseSnapshot {
 
 impl VerifiedBase {
     /// Returns the summary for `--json`.
-    pub fn record(&self, file: &Path) -> Value {
+    pub(super) fn record(&self, file: &Path) -> Value {
         let VerifiedBase { bytes, nodes, sessions, zxid } = self;
         json!({ "file": file.display().to_string(), "bytes": bytes, "nodes": nodes, "sessions": sessions, "zxid": zxid.to_string() })
     }

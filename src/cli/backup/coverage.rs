@@ -19,21 +19,21 @@ const NEXT_FILE: &str = "coverage.json.new";
 
 /// The state after `zxid` was the current one at `time_ms`, by a server's clock.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Observation {
+pub(super) struct Observation {
     pub zxid: Zxid,
     pub time_ms: i64,
 }
 
 /// A new range ends before it starts, and so covers no time until it is extended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CoveredRange {
+pub(super) struct CoveredRange {
     pub first: Observation,
     pub last: Observation,
 }
 
 /// One range for each run of transactions without a gap, oldest first.
 #[derive(Debug, Default)]
-pub struct Coverage {
+pub(super) struct Coverage {
     ranges: Vec<CoveredRange>,
 }
 
@@ -50,7 +50,7 @@ fn checksum(ranges: &[CoveredRange]) -> u32 {
 
 impl Coverage {
     /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges, as does a corrupt file.
-    pub fn read(dir: &Path) -> Coverage {
+    pub(super) fn read(dir: &Path) -> Coverage {
         let Some(json) = fs::read(dir.join(FILE)).ok().filter(|json| !json.is_empty()) else { return Coverage::default() };
         match serde_json::from_slice::<CoverageFile>(&json) {
             Ok(file) if file.checksum.is_none_or(|expected| expected == checksum(&file.ranges)) => Coverage { ranges: file.ranges },
@@ -61,44 +61,44 @@ impl Coverage {
         }
     }
 
-    pub fn write(&self, dir: &Path) -> Result<(), CliError> {
+    pub(super) fn write(&self, dir: &Path) -> Result<(), CliError> {
         let file = CoverageFile { ranges: self.ranges.clone(), checksum: Some(checksum(&self.ranges)) };
         let (next, json) = (dir.join(NEXT_FILE), serde_json::to_vec(&file).expect("plain values always serialize"));
         let written = private_files::options().create(true).truncate(true).open(&next).and_then(|mut file| file.write_all(&json));
         written.and_then(|()| fs::rename(&next, dir.join(FILE))).map_err(file_error(&next))
     }
 
-    pub fn start_range(&mut self, range: CoveredRange) {
+    pub(super) fn start_range(&mut self, range: CoveredRange) {
         self.ranges.push(range);
     }
 
-    pub fn extend_to(&mut self, last: Observation) {
+    pub(super) fn extend_to(&mut self, last: Observation) {
         match self.ranges.last_mut() {
             Some(range) => range.last = last,
             None => self.start_range(CoveredRange { first: last, last }),
         }
     }
 
-    pub fn forget_before(&mut self, zxid: Zxid) {
+    pub(super) fn forget_before(&mut self, zxid: Zxid) {
         self.ranges.retain(|range| range.last.zxid >= zxid);
     }
 
-    pub fn latest(&self) -> Option<Observation> {
+    pub(super) fn latest(&self) -> Option<Observation> {
         self.ranges.last().map(|range| range.last)
     }
 
     /// Returns the last zxid that the backup had saved without a gap after `zxid`, if that is a later one.
-    pub fn continued_after(&self, zxid: Zxid) -> Option<Zxid> {
+    pub(super) fn continued_after(&self, zxid: Zxid) -> Option<Zxid> {
         self.ranges.iter().find(|range| (range.first.zxid..range.last.zxid).contains(&zxid)).map(|range| range.last.zxid)
     }
 
     /// Returns the start of the range that starts at `zxid`.
-    pub fn start_ms(&self, zxid: Zxid) -> Option<i64> {
+    pub(super) fn start_ms(&self, zxid: Zxid) -> Option<i64> {
         self.ranges.iter().find(|range| range.first.zxid == zxid).map(|range| range.first.time_ms)
     }
 
     /// Returns the end of the range that ends at `zxid`.
-    pub fn end_ms(&self, zxid: Zxid) -> Option<i64> {
+    pub(super) fn end_ms(&self, zxid: Zxid) -> Option<i64> {
         self.ranges.iter().rfind(|range| range.last.zxid == zxid).map(|range| range.last.time_ms)
     }
 }

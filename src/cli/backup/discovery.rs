@@ -42,7 +42,7 @@ pub(super) struct AdminPortStatus {
 }
 
 impl ClientPorts {
-    pub fn new(server: &str, tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Result<ClientPorts, CliError> {
+    pub(super) fn new(server: &str, tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Result<ClientPorts, CliError> {
         let (list, chroot) = server.split_at(server.find('/').unwrap_or(server.len()));
         let addresses: Vec<String> = list.split(',').map(str::trim).filter(|address| !address.is_empty()).map(Into::into).collect();
         if addresses.is_empty() {
@@ -51,19 +51,19 @@ impl ClientPorts {
         Ok(ClientPorts { addresses, chroot: chroot.trim_end_matches('/').into(), tls, timeout })
     }
 
-    pub fn addresses(&self) -> &[String] {
+    pub(super) fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    pub fn chroot(&self) -> &str {
+    pub(super) fn chroot(&self) -> &str {
         &self.chroot
     }
 
-    pub fn reaches_falconer(&self) -> bool {
+    pub(super) fn reaches_falconer(&self) -> bool {
         self.addresses.iter().any(|address| self.status(address).is_ok())
     }
 
-    pub fn status(&self, address: &str) -> Result<ClientPortStatus, CliError> {
+    pub(super) fn status(&self, address: &str) -> Result<ClientPortStatus, CliError> {
         let request = |tls| survey::status(address, &SurveyOptions { patience: self.timeout, tls });
         let (status, over_tls) = match request(self.tls.clone()) {
             Ok(status) => Ok((status, self.tls.is_some())),
@@ -79,7 +79,7 @@ impl ClientPorts {
     }
 
     /// Returns the endpoints at which the admin port of `server` may be, most likely first.
-    pub fn admin_ports(&self, server: &ClientPortStatus) -> Result<Vec<AdminEndpoint>, CliError> {
+    pub(super) fn admin_ports(&self, server: &ClientPortStatus) -> Result<Vec<AdminEndpoint>, CliError> {
         let (address, name) = (&server.address, host(&server.address));
         let is_local = is_local(name);
         let on_same_host = |port: u16| if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") };
@@ -125,7 +125,7 @@ fn is_local(name: &str) -> bool {
 
 impl ClientPortStatus {
     /// Returns true if `admin` is this very process. Release 0.1.0 has no instance id and is recognised by start time and client port.
-    pub fn is_same_process(&self, admin: &AdminPortStatus) -> bool {
+    pub(super) fn is_same_process(&self, admin: &AdminPortStatus) -> bool {
         let (ours, theirs) = (&self.status, &admin.status);
         if ours.instance_id.is_some() || theirs.instance_id.is_some() {
             return ours.instance_id == theirs.instance_id;
@@ -138,7 +138,7 @@ impl ClientPortStatus {
             && started_ms(ours).abs_diff(started_ms(theirs)) <= START_TOLERANCE_MS
     }
 
-    pub fn is_same_ensemble(&self, admin: &AdminPortStatus) -> bool {
+    pub(super) fn is_same_ensemble(&self, admin: &AdminPortStatus) -> bool {
         self.is_same_process(admin) || are_peers(&self.status, &admin.status)
     }
 }

@@ -20,13 +20,13 @@ pub(super) struct AdminEndpoint {
 
 impl AdminEndpoint {
     /// `certified_name` may differ from the host in `address`: a server reports its admin port by IP address.
-    pub fn new(address: String, tls: Option<&Arc<ClientConfig>>, certified_name: &str) -> AdminEndpoint {
+    pub(super) fn new(address: String, tls: Option<&Arc<ClientConfig>>, certified_name: &str) -> AdminEndpoint {
         let scheme = if tls.is_some() { "https" } else { "http" };
         AdminEndpoint { url: format!("{scheme}://{address}"), address, tls: tls.map(|config| (config.clone(), certified_name.to_owned())) }
     }
 
     /// Parses one URL of `--http`. Without a scheme it is HTTPS if TLS is configured, so that no password is sent in plain text.
-    pub fn parse(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<AdminEndpoint, CliError> {
+    pub(super) fn parse(url: &str, tls: Option<&Arc<ClientConfig>>) -> Result<AdminEndpoint, CliError> {
         let (scheme, rest) = url.split_once("://").unwrap_or((if tls.is_some() { "https" } else { "http" }, url));
         let address = rest.trim_end_matches('/');
         if address.contains('@') {
@@ -45,11 +45,11 @@ impl AdminEndpoint {
         Ok(AdminEndpoint::new(address.clone(), tls, host(&address)))
     }
 
-    pub fn connect(&self, timeout: Duration) -> Result<TcpStream, CliError> {
+    pub(super) fn connect(&self, timeout: Duration) -> Result<TcpStream, CliError> {
         survey::connect(&self.address, timeout).map_err(|error| self.unreachable(&error))
     }
 
-    pub fn unreachable(&self, error: &dyn std::fmt::Display) -> CliError {
+    pub(super) fn unreachable(&self, error: &dyn std::fmt::Display) -> CliError {
         CliError::NoServer(format!("{}: {error} (--server or --http selects the server)", self.url))
     }
 }

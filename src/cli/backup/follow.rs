@@ -36,7 +36,7 @@ const LOCK: &str = "lock";
 
 /// Options that apply only with `--follow`.
 #[derive(Args, Debug)]
-pub struct FollowOptions {
+pub(super) struct FollowOptions {
     /// With --follow: how far back a restore must be able to go.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = humantime::parse_duration, conflicts_with = "file")]
     keep: Duration,
@@ -49,7 +49,7 @@ pub struct FollowOptions {
 }
 
 /// Runs the backup until a signal arrives.
-pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: CommandOutput) -> Result<(), CliError> {
+pub(super) fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: CommandOutput) -> Result<(), CliError> {
     let stop = private_files::stop_flag()?;
     let _lock = lock(dir)?;
     let mut coverage = Coverage::read(dir);
@@ -97,7 +97,7 @@ pub fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: Comm
 }
 
 /// Returns whether a running backup has recently extended `dir`.
-pub fn is_growing(dir: &Path) -> bool {
+pub(super) fn is_growing(dir: &Path) -> bool {
     let is_locked = File::open(dir.join(LOCK)).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)));
     // The coverage is not written during a long download.
     let is_active = |file: fs::DirEntry| {

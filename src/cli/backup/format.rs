@@ -18,7 +18,7 @@ pub(crate) enum FileFormat {
 }
 
 impl FileFormat {
-    pub fn of(start: &[u8]) -> Option<FileFormat> {
+    pub(crate) fn of(start: &[u8]) -> Option<FileFormat> {
         Some(match start {
             [b'F', b'S', b'N', b'P', ..] => FileFormat::Snapshot,
             [b'F', b'B', b'A', b'T', ..] => FileFormat::Batches,
@@ -27,7 +27,7 @@ impl FileFormat {
         })
     }
 
-    pub fn of_file(path: &Path) -> Result<Option<FileFormat>, CliError> {
+    pub(crate) fn of_file(path: &Path) -> Result<Option<FileFormat>, CliError> {
         let mut start = Vec::new();
         File::open(path).and_then(|file| file.take(4).read_to_end(&mut start)).map_err(super::file_error(path))?;
         Ok(FileFormat::of(&start))

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 
 /// Source of the history, and output options.
 #[derive(Args, Debug)]
-pub struct HistorySourceArgs {
+pub(super) struct HistorySourceArgs {
     #[command(flatten)]
     typed: TypedFlags,
     /// Read this directory of `backup --follow` instead of the log of a running server.

@@ -96,7 +96,7 @@ pub(super) enum AdminCredentials {
 }
 
 /// Client of one ensemble. All members hold the same history, so a download can continue on any of them.
-pub struct HttpClient {
+pub(crate) struct HttpClient {
     runtime: Runtime,
     routes: Vec<AdminRoute>,
     /// Index of the route that responded last.
@@ -408,15 +408,15 @@ impl HttpClient {
 }
 
 impl<'h> AdminServer<'h> {
-    pub fn url(&self) -> &str {
+    pub(super) fn url(&self) -> &str {
         &self.port.endpoint.url
     }
 
-    pub fn status(&self) -> Result<ServerStatus, CliError> {
+    pub(super) fn status(&self) -> Result<ServerStatus, CliError> {
         self.http.status(&self.port).map(|admin| admin.status)
     }
 
-    pub fn get(&self, path: &str) -> Result<ResponseBody<'h>, CliError> {
+    pub(super) fn get(&self, path: &str) -> Result<ResponseBody<'h>, CliError> {
         self.http.authorized(&self.port, Method::GET, path, None)
     }
 }
@@ -457,7 +457,7 @@ async fn exchange(
 }
 
 /// A streamed response body.
-pub struct ResponseBody<'o> {
+pub(super) struct ResponseBody<'o> {
     runtime: &'o Runtime,
     body: Incoming,
     chunk: Bytes,

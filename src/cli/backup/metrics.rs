@@ -22,22 +22,22 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub struct BackupMetrics {
+pub(super) struct BackupMetrics {
     /// Unix time in milliseconds up to which the backup is complete.
     complete_ms: AtomicI64,
     gaps: AtomicU64,
 }
 
 impl BackupMetrics {
-    pub fn new(complete_ms: i64) -> Arc<BackupMetrics> {
+    pub(super) fn new(complete_ms: i64) -> Arc<BackupMetrics> {
         Arc::new(BackupMetrics { complete_ms: complete_ms.into(), gaps: AtomicU64::new(0) })
     }
 
-    pub fn set_complete(&self, time_ms: i64) {
+    pub(super) fn set_complete(&self, time_ms: i64) {
         self.complete_ms.store(time_ms, Ordering::Relaxed);
     }
 
-    pub fn count_gap(&self) {
+    pub(super) fn count_gap(&self) {
         self.gaps.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -55,7 +55,7 @@ impl BackupMetrics {
     }
 
     /// Serves `/metrics` on `address` until the process ends.
-    pub fn serve(self: Arc<Self>, address: &str) -> Result<(), CliError> {
+    pub(super) fn serve(self: Arc<Self>, address: &str) -> Result<(), CliError> {
         let listener = TcpListener::bind(address).map_err(|error| CliError::Failed(format!("--metrics-address {address}: {error}")))?;
         listener.set_nonblocking(true)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

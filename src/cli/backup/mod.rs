@@ -32,13 +32,13 @@ mod verify;
 
 pub(crate) use admin_port::AdminPort;
 pub(crate) use format::FileFormat;
-pub use history::{Diff, HistoryCommand};
+pub(crate) use history::{Diff, HistoryCommand};
 pub(crate) use http_client::HttpClient;
-pub use inspect::Inspect;
+pub(crate) use inspect::Inspect;
 pub(crate) use new_file::NewBackupFile;
-pub use restore::Restore;
-pub use take::Backup;
-pub use verify::Verify;
+pub(crate) use restore::Restore;
+pub(crate) use take::Backup;
+pub(crate) use verify::Verify;
 
 use crate::Exit;
 use crate::error::CliError;

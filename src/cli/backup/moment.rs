@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A point in the transaction history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PointInTime {
+pub(super) enum PointInTime {
     /// After this transaction.
     Zxid(Zxid),
     /// After all transactions up to this time by the leader's clock, in milliseconds since 1970.
@@ -15,10 +15,10 @@ pub enum PointInTime {
 
 impl PointInTime {
     /// After every transaction.
-    pub const END: PointInTime = PointInTime::Zxid(Zxid::MAX);
+    pub(super) const END: PointInTime = PointInTime::Zxid(Zxid::MAX);
 
     /// Parses `0x500000012`, `15m` (ago) or `2026-12-17 21:45:00` (UTC).
-    pub fn parse(text: &str) -> Result<PointInTime, String> {
+    pub(super) fn parse(text: &str) -> Result<PointInTime, String> {
         if let Some(digits) = text.strip_prefix("0x") {
             return Zxid::from_hex(digits).map(PointInTime::Zxid).map_err(|error| error.to_string());
         }
@@ -33,13 +33,13 @@ impl PointInTime {
         })
     }
 
-    pub fn before_now(ago: Duration) -> PointInTime {
+    pub(super) fn before_now(ago: Duration) -> PointInTime {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         PointInTime::Time(now.saturating_sub(ago).as_millis() as i64)
     }
 
     /// Returns true if `self` is earlier than `other`. A zxid and a time cannot be compared and give false.
-    pub fn comes_before(self, other: PointInTime) -> bool {
+    pub(super) fn comes_before(self, other: PointInTime) -> bool {
         match (self, other) {
             (PointInTime::Zxid(own), PointInTime::Zxid(other)) => own < other,
             (PointInTime::Time(own), PointInTime::Time(other)) => own < other,
@@ -48,7 +48,7 @@ impl PointInTime {
     }
 
     /// Returns true if the transaction with this zxid and time comes after `self`.
-    pub fn is_before(self, zxid: Zxid, time_ms: i64) -> bool {
+    pub(super) fn is_before(self, zxid: Zxid, time_ms: i64) -> bool {
         match self {
             PointInTime::Zxid(last) => zxid > last,
             PointInTime::Time(last_ms) => time_ms > last_ms,
@@ -66,12 +66,12 @@ impl std::fmt::Display for PointInTime {
 }
 
 /// Returns this machine's time in milliseconds since 1970.
-pub fn now_ms() -> i64 {
+pub(super) fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }
 
 /// Formats a time as `2026-12-17 21:45:00.123`, which [`PointInTime::parse`] accepts.
-pub fn utc(ms: i64) -> String {
+pub(super) fn utc(ms: i64) -> String {
     log_date(ms).replace(',', ".")
 }
 

@@ -21,14 +21,14 @@ pub(crate) struct NewBackupFile<'a> {
 }
 
 impl<'a> NewBackupFile<'a> {
-    pub fn create(path: &'a Path, overwrite: bool) -> Result<NewBackupFile<'a>, CliError> {
+    pub(crate) fn create(path: &'a Path, overwrite: bool) -> Result<NewBackupFile<'a>, CliError> {
         check_vacant(path, overwrite)?;
         let (unfinished, file) = create_beside(path)?;
         Ok(NewBackupFile { path, overwrite, unfinished, file })
     }
 
     /// Gives the file its name once it has been fsynced and verified.
-    pub fn write(mut self, records: &ZkTreeRecords<'_>) -> Result<(), CliError> {
+    pub(crate) fn write(mut self, records: &ZkTreeRecords<'_>) -> Result<(), CliError> {
         self.encode(records).map_err(file_error(self.path))?;
         BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
         publish(self.unfinished, self.path, self.overwrite)

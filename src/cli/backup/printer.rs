@@ -20,7 +20,7 @@ const PLAIN: &str = "\x1b[0m";
 
 /// Time and author of a change.
 #[derive(Serialize, Clone, Debug)]
-pub struct ChangeOrigin {
+pub(super) struct ChangeOrigin {
     pub time: String,
     pub zxid: String,
     pub session: String,
@@ -30,7 +30,7 @@ pub struct ChangeOrigin {
 }
 
 impl ChangeOrigin {
-    pub fn of(zxid: Zxid, time_ms: i64, session: i64) -> ChangeOrigin {
+    pub(super) fn of(zxid: Zxid, time_ms: i64, session: i64) -> ChangeOrigin {
         let session = if session == 0 { "server".into() } else { format!("{session:#x}") };
         ChangeOrigin { time: utc(time_ms), zxid: format!("{zxid:#x}"), session, client: None }
     }
@@ -39,18 +39,18 @@ impl ChangeOrigin {
 /// The data or the ACL of a node.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum NodeValue<'a> {
+pub(super) enum NodeValue<'a> {
     Data(NodeDataJson<'a>),
     Acl { acl: String },
 }
 
 impl<'a> NodeValue<'a> {
-    pub fn of(data: Option<&'a [u8]>) -> NodeValue<'a> {
+    pub(super) fn of(data: Option<&'a [u8]>) -> NodeValue<'a> {
         NodeValue::Data(NodeDataJson::of(data))
     }
 
     /// Formats an ACL from entries of permissions, scheme and id.
-    pub fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> NodeValue<'a> {
+    pub(super) fn acl<'e>(entries: impl IntoIterator<Item = (u32, &'e str, &'e str)>) -> NodeValue<'a> {
         let entries = entries.into_iter().map(|(permissions, scheme, id)| entry_text(permissions, scheme, id));
         NodeValue::Acl { acl: entries.collect::<Vec<_>>().join(",") }
     }
@@ -58,7 +58,7 @@ impl<'a> NodeValue<'a> {
 
 /// One change.
 #[derive(Serialize)]
-pub struct ChangeEvent<'a> {
+pub(super) struct ChangeEvent<'a> {
     #[serde(flatten, skip_serializing_if = "Option::is_none")]
     pub origin: Option<ChangeOrigin>,
     pub change: &'a str,
@@ -71,14 +71,14 @@ pub struct ChangeEvent<'a> {
 }
 
 /// Writes events to standard output.
-pub struct ChangePrinter {
+pub(super) struct ChangePrinter {
     pub out: CommandOutput,
     /// Disables abbreviation of data.
     full: bool,
 }
 
 impl ChangePrinter {
-    pub fn new(json: bool, full: bool) -> ChangePrinter {
+    pub(super) fn new(json: bool, full: bool) -> ChangePrinter {
         ChangePrinter { out: CommandOutput::new(json, false), full }
     }
 
@@ -86,7 +86,7 @@ impl ChangePrinter {
         if self.out.terminal { format!("{style}{}{PLAIN}", Escaped(text)) } else { Escaped(text).to_string() }
     }
 
-    pub fn print(&mut self, event: &ChangeEvent<'_>) -> Result<(), CliError> {
+    pub(super) fn print(&mut self, event: &ChangeEvent<'_>) -> Result<(), CliError> {
         if self.out.json {
             return self.out.record(event);
         }

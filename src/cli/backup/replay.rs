@@ -15,7 +15,7 @@ use std::io::{BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// A replay in progress: the tree at one point, and the batches after it.
-pub struct BackupReplay {
+pub(super) struct BackupReplay {
     pub state: TreeState,
     changes: BatchReader,
     /// A partly applied batch.
@@ -27,13 +27,13 @@ pub struct BackupReplay {
 }
 
 impl BackupReplay {
-    pub fn new(state: TreeState, changes: BatchReader) -> BackupReplay {
+    pub(super) fn new(state: TreeState, changes: BatchReader) -> BackupReplay {
         BackupReplay { state, changes, next: None, time_ms: None, clients: HashMap::new() }
     }
 
     /// Replays up to `until`. Calls `before` ahead of each transaction, with the tree, the transaction and its client. Returns
     /// false if the batches ended first, at a gap or at the end of the backup.
-    pub fn forward(
+    pub(super) fn forward(
         &mut self,
         until: PointInTime,
         mut before: impl FnMut(&TreeState, &ArchivedTxn<'_>, Option<&String>) -> Result<(), CliError>,
@@ -75,7 +75,7 @@ impl BackupReplay {
 }
 
 /// Reads the batches after a base, up to the first gap.
-pub struct BatchReader {
+pub(super) struct BatchReader {
     files: VecDeque<(Zxid, PathBuf)>,
     file: Option<ChangesFile>,
     /// Position of the last batch that was returned.
@@ -84,11 +84,11 @@ pub struct BatchReader {
 
 impl BatchReader {
     /// `files` are listed with the zxid after which they start, and the first must include the batch after `start`.
-    pub fn new(files: &[(Zxid, PathBuf)], start: LogPosition) -> BatchReader {
+    pub(super) fn new(files: &[(Zxid, PathBuf)], start: LogPosition) -> BatchReader {
         BatchReader { files: files.iter().cloned().collect(), file: None, at: start }
     }
 
-    pub fn next(&mut self) -> Result<Option<Batch>, CliError> {
+    pub(super) fn next(&mut self) -> Result<Option<Batch>, CliError> {
         loop {
             let Some(file) = &mut self.file else {
                 // After a gap, the history continues only from a later base.
@@ -112,13 +112,13 @@ impl BatchReader {
     }
 
     /// Returns the position of the last batch that was read.
-    pub fn at(&self) -> LogPosition {
+    pub(super) fn at(&self) -> LogPosition {
         self.at
     }
 }
 
 /// Reader of one `.changes` file.
-pub struct ChangesFile {
+pub(super) struct ChangesFile {
     pub path: PathBuf,
     source: BufReader<File>,
     /// Offset after the last complete batch.
@@ -126,13 +126,13 @@ pub struct ChangesFile {
 }
 
 impl ChangesFile {
-    pub fn open(path: &Path) -> Result<ChangesFile, CliError> {
+    pub(super) fn open(path: &Path) -> Result<ChangesFile, CliError> {
         let file = File::open(path).map_err(file_error(path))?;
         Ok(ChangesFile { path: path.into(), source: BufReader::with_capacity(1 << 20, file), offset: 0 })
     }
 
     /// Returns `None` at the end of the file and at a torn write, which `backup --follow` repeats.
-    pub fn next(&mut self) -> Result<Option<Batch>, CliError> {
+    pub(super) fn next(&mut self) -> Result<Option<Batch>, CliError> {
         match read_batch(&mut self.source) {
             Ok(batch) => {
                 self.offset += batch.as_ref().map_or(0, |batch| batch.bytes().len() as u64);

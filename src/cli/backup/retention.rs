@@ -11,19 +11,19 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub struct Retention {
+pub(super) struct Retention {
     keep: Duration,
     /// Bases that failed verification, and therefore cannot replace older files.
     corrupt: Vec<Zxid>,
 }
 
 impl Retention {
-    pub fn new(keep: Duration) -> Retention {
+    pub(super) fn new(keep: Duration) -> Retention {
         Retention { keep, corrupt: Vec::new() }
     }
 
     /// Writes nothing, so it also works on a full disk.
-    pub fn prune(&mut self, archive: &BackupArchive, coverage: &mut Coverage, out: &mut CommandOutput) -> Result<(), CliError> {
+    pub(super) fn prune(&mut self, archive: &BackupArchive, coverage: &mut Coverage, out: &mut CommandOutput) -> Result<(), CliError> {
         let needed = archive.bases.iter().rfind(|base| base.age() >= self.keep && !self.corrupt.contains(&base.position.zxid));
         let Some(needed) = needed else { return Ok(()) };
         let (zxid, obsolete) = (needed.position.zxid, files_before(archive, needed.position.zxid));

@@ -10,14 +10,14 @@ use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 /// Timeout of connecting and of status requests. A hung server delays the backup by this long.
-pub const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bounds of the time that a download may stall. A server sends it from an idle-priority thread, so the timeout doubles after each failure.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(64);
 /// The backup stops after this many consecutive attempts that reached only servers with another history.
 const FOREIGN_ATTEMPTS_MAX: u32 = 3;
 
-pub struct BackupSource<'h> {
+pub(super) struct BackupSource<'h> {
     http: &'h HttpClient,
     cluster: u128,
     /// The server that responded last.
@@ -27,13 +27,13 @@ pub struct BackupSource<'h> {
 }
 
 impl<'h> BackupSource<'h> {
-    pub fn new(http: &'h HttpClient, cluster: u128) -> BackupSource<'h> {
+    pub(super) fn new(http: &'h HttpClient, cluster: u128) -> BackupSource<'h> {
         BackupSource { http, cluster, url: None, stall_timeout: STALL_TIMEOUT_MIN, foreign_attempts: 0 }
     }
 
     /// Runs `download` on the first server that can continue a backup that ends at `end`. Fails with [`CliError::Gone`] if the servers
     /// have purged that position.
-    pub fn download<T>(
+    pub(super) fn download<T>(
         &mut self,
         end: LogPosition,
         mut download: impl FnMut(&AdminServer<'_>, &ServerStatus) -> Result<T, CliError>,
@@ -82,12 +82,12 @@ impl<'h> BackupSource<'h> {
         Ok(value)
     }
 
-    pub fn cluster(&self) -> u128 {
+    pub(super) fn cluster(&self) -> u128 {
         self.cluster
     }
 
     /// Call when all downloads that were due have succeeded.
-    pub fn reset_timeout(&mut self) {
+    pub(super) fn reset_timeout(&mut self) {
         self.stall_timeout = STALL_TIMEOUT_MIN;
     }
 }

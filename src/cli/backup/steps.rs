@@ -7,7 +7,7 @@ use falconer_wire::txn::{ArchivedChange, ArchivedOp};
 use std::borrow::Cow;
 
 /// One change to the tree, or another effect of a transaction.
-pub struct TxnEffect<'t> {
+pub(super) struct TxnEffect<'t> {
     pub what: Cow<'static, str>,
     /// Empty if no node is affected.
     pub path: &'t str,
@@ -28,7 +28,7 @@ impl<'t> TxnEffect<'t> {
 }
 
 /// Returns the changes of `op` in order, without checks and skipped operations.
-pub fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<TxnEffect<'t>> {
+pub(super) fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<TxnEffect<'t>> {
     match op {
         ArchivedOp::Change(change) => step(change).into_iter().collect(),
         ArchivedOp::Multi(changes) => changes.iter().filter_map(step).collect(),
@@ -47,7 +47,7 @@ pub fn steps<'t>(op: &'t ArchivedOp<'_>) -> Vec<TxnEffect<'t>> {
 }
 
 /// Formats a client as `digest:ann@10.0.0.5`, or as its address if it has no user.
-pub fn client_name(address: &str, user: &str) -> String {
+pub(super) fn client_name(address: &str, user: &str) -> String {
     if user.is_empty() { address.into() } else { format!("{user}@{address}") }
 }
 

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// Options for restoring into a running ensemble.
 #[derive(Args, Debug)]
-pub struct LiveRestoreOptions {
+pub(super) struct LiveRestoreOptions {
     /// Show the changes without making them.
     #[arg(long, requires = "running")]
     pub dry_run: bool,
@@ -57,7 +57,7 @@ struct LiveSubtree {
 }
 
 /// Makes the subtree at `root` equal to the one in `past`, and restores its missing ancestors.
-pub fn run(
+pub(super) fn run(
     to: &mut ClientConnection,
     out: &mut CommandOutput,
     past: &TreeView,

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// File extension of a download in progress.
-pub const UNFINISHED: &str = "unfinished";
+pub(super) const UNFINISHED: &str = "unfinished";
 
 /// Back up all data of a running ensemble.
 #[derive(Args, Debug)]
@@ -74,7 +74,7 @@ fn take(http: &HttpClient, file: &Path, overwrite: bool, out: &mut CommandOutput
     )
 }
 
-pub fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
+pub(super) fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
     match () {
         () if file.is_dir() => Err(CliError::Failed(format!("{} already exists as a directory; name a file", file.display()))),
         () if !overwrite && file.exists() => Err(CliError::Failed(format!("{} already exists; --overwrite replaces it", file.display()))),
@@ -83,26 +83,26 @@ pub fn check_vacant(file: &Path, overwrite: bool) -> Result<(), CliError> {
 }
 
 /// Creates a file under a unique name that starts with `target`.
-pub fn create_beside(target: &Path) -> Result<(Unfinished, File), CliError> {
+pub(super) fn create_beside(target: &Path) -> Result<(Unfinished, File), CliError> {
     let mut path = target.as_os_str().to_owned();
     path.push(format!(".{:08x}.{UNFINISHED}", getrandom::u32().map_err(|error| CliError::Failed(error.to_string()))?));
     Unfinished::create(path.into(), |path| private_files::options().create_new(true).open(path)).map_err(file_error(target))
 }
 
 /// Gives a verified snapshot its final name.
-pub fn publish(snapshot: Unfinished, file: &Path, overwrite: bool) -> Result<(), CliError> {
+pub(super) fn publish(snapshot: Unfinished, file: &Path, overwrite: bool) -> Result<(), CliError> {
     check_vacant(file, overwrite)?;
     snapshot.finish(|snapshot| fs::rename(snapshot, file)).map_err(file_error(file))?;
     sync_parent(file)
 }
 
-pub fn sync_parent(path: &Path) -> Result<(), CliError> {
+pub(super) fn sync_parent(path: &Path) -> Result<(), CliError> {
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
 }
 
 /// Downloads, fsyncs and verifies a snapshot, under a unique name that starts with `target`.
-pub fn download(
+pub(super) fn download(
     server: &AdminServer<'_>,
     target: &Path,
     show_progress: bool,

@@ -38,7 +38,7 @@ struct ListeningSocket {
 
 impl LocalToken {
     /// Returns the token in `data_dir` if the process that listens on `address` is that directory's server.
-    pub fn find(&self, address: SocketAddr, data_dir: &Path) -> Option<String> {
+    pub(super) fn find(&self, address: SocketAddr, data_dir: &Path) -> Option<String> {
         let file = data_dir.join(TOKEN_FILE);
         let (owner, found) =
             (fs::symlink_metadata(&file).ok().filter(fs::Metadata::is_file)?.uid(), (listeners(address), data_dir.to_owned()));

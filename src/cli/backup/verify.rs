@@ -76,7 +76,7 @@ impl Verify {
 }
 
 /// Adds to a report of corruption what can still be restored.
-pub fn with_restorable_ranges(archive: &BackupArchive, error: CliError) -> CliError {
+pub(super) fn with_restorable_ranges(archive: &BackupArchive, error: CliError) -> CliError {
     match error {
         CliError::Damaged(why) if archive.path.is_dir() => match replay_all(archive, &mut Vec::new()) {
             Ok(ranges) => CliError::Damaged(format!("{why}\n{}", describe(&ranges))),

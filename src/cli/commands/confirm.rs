@@ -10,7 +10,7 @@ use clap::Args;
 const UNCONFIRMED_NODES_MAX: u64 = 10;
 
 #[derive(Args, Debug)]
-pub struct ConfirmOptions {
+pub(super) struct ConfirmOptions {
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
@@ -21,7 +21,7 @@ pub struct ConfirmOptions {
 
 impl ConfirmOptions {
     /// Succeeds if `nodes` nodes below `paths` may be changed. `effect` completes "nodes will", as in "be deleted".
-    pub fn confirm_nodes(
+    pub(super) fn confirm_nodes(
         &self,
         to: &ClientConnection,
         paths: &[String],
@@ -38,7 +38,7 @@ impl ConfirmOptions {
     }
 
     /// Succeeds if the user agrees to `change`.
-    pub fn confirm(&self, to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
+    pub(super) fn confirm(&self, to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
         if self.yes { Ok(()) } else { confirm_on(to, change, out) }
     }
 }

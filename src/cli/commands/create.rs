@@ -81,7 +81,7 @@ impl RunCommand for CreateArgs {
 }
 
 /// Creates a node and returns its path.
-pub fn create(
+pub(crate) fn create(
     to: &mut ClientConnection,
     path: &str,
     data: Option<&[u8]>,

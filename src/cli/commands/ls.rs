@@ -107,7 +107,7 @@ fn page(to: &mut ClientConnection, path: &str, after: &str, names_max: i32, watc
 }
 
 /// Returns up to `count` child names with the prefix `start`. Reads only one page of a large directory.
-pub fn names_with(to: &mut ClientConnection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
+pub(crate) fn names_with(to: &mut ClientConnection, path: &str, start: &str, count: usize) -> Result<Vec<String>, CliError> {
     let request = Request::Exists { path: to.full_path(path).into(), watch: false };
     let own = to.call(&request, path)?.reply().stat()?;
     let mut names = if own.num_children >= LARGE && to.has_pages() {

@@ -165,7 +165,7 @@ impl MembersCommand {
 }
 
 /// Replaces the membership `now` with `next` once the new voters have caught up.
-pub fn change(now: &List, next: &List, wait: Duration, to: &mut ClientConnection) -> Result<(), CliError> {
+pub(super) fn change(now: &List, next: &List, wait: Duration, to: &mut ClientConnection) -> Result<(), CliError> {
     let voted = |id: u16| now.get(id).is_some_and(|server| !server.observer);
     let new: Vec<u16> = next.servers().iter().filter(|server| !server.observer && !voted(server.id)).map(|server| server.id).collect();
     let deadline = Instant::now() + wait;
@@ -220,7 +220,7 @@ fn reconfig(now: &List, next: &List, to: &mut ClientConnection) -> Result<List, 
     Ok(committed)
 }
 
-pub fn read(to: &mut ClientConnection) -> Result<List, CliError> {
+pub(super) fn read(to: &mut ClientConnection) -> Result<List, CliError> {
     let answer = to.call(&Request::GetData { path: CONFIG.into(), watch: false }, CONFIG)?;
     let (data, _) = answer.reply().data_and_stat()?;
     match std::str::from_utf8(data.unwrap_or_default()).ok().map(List::parse) {
@@ -230,12 +230,12 @@ pub fn read(to: &mut ClientConnection) -> Result<List, CliError> {
 }
 
 /// Returns a member's client address, if the membership has one.
-pub fn clients(server: &Member) -> Option<String> {
+pub(super) fn clients(server: &Member) -> Option<String> {
     server.client_port.map(|port| format!("{}:{port}", server.client_address.as_deref().unwrap_or("0.0.0.0")))
 }
 
 /// Prints the membership with the status of each member.
-pub fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
+pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
     let found = to.survey(STATUS_TIMEOUT).servers;
     let leader = found.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
     let head = ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK FREE", "HEALTH"];

@@ -4,7 +4,7 @@
 mod acl;
 mod confirm;
 mod copy;
-pub mod create;
+pub(crate) mod create;
 mod delete;
 mod du;
 mod find;
@@ -20,9 +20,9 @@ mod set;
 mod stat;
 mod tree;
 
-pub use crate::error::each;
-pub use ls::names_with;
-pub use reconfig::with_two_dashes;
+pub(crate) use crate::error::each;
+pub(crate) use ls::names_with;
+pub(crate) use reconfig::with_two_dashes;
 
 use crate::connection::ClientConnection;
 use crate::error::CliError;
@@ -30,7 +30,7 @@ use crate::output::CommandOutput;
 use clap::Subcommand;
 
 /// A command that talks to a server.
-pub trait RunCommand {
+pub(crate) trait RunCommand {
     fn run(&self, to: &mut ClientConnection, out: &mut CommandOutput) -> Result<(), CliError>;
 }
 

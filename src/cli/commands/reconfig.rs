@@ -94,7 +94,7 @@ impl ReconfigArgs {
 const ONE_DASH: [(&str, &[&str]); 2] = [("reconfig", &["-add", "-remove", "-members", "-file"]), ("find", &["-name", "-empty"])];
 
 /// Rewrites the single-dash long options of `reconfig` and `find` to use two dashes.
-pub fn with_two_dashes(line: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+pub(crate) fn with_two_dashes(line: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
     let mut options: &[&str] = &[];
     line.enumerate().map(move |(at, word)| {
         // The command is the first word in the shell, and the second after the program name.

@@ -50,17 +50,17 @@ pub(super) struct DriverState {
 type EventCallback = Box<dyn FnMut(&SessionEvent) + Send>;
 
 impl DriverState {
-    pub fn timeout(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         Duration::from_millis(self.session.timeout_ms().unwrap_or(0).into())
     }
 
     /// Prepares for the end of the connection, which is then neither reported nor followed by a reconnect.
-    pub fn begin_close(&mut self) {
+    pub(super) fn begin_close(&mut self) {
         (self.closing, self.listener) = (true, None);
     }
 
     /// Shuts down the connection. The reader thread then reconnects, unless the session is closing.
-    pub fn disconnect(&self) {
+    pub(super) fn disconnect(&self) {
         if let Some(stream) = &self.stream {
             let _ = stream.socket().shutdown(Shutdown::Both);
         }
@@ -76,7 +76,12 @@ impl DriverState {
 
 impl SessionDriver {
     /// Opens a session and starts its reader thread. The requested session timeout is 1.5 times `request_timeout`.
-    pub fn start(dialer: Dialer, chroot: &str, request_timeout: Duration, messages: Sender<ReaderMessage>) -> Result<Arc<Self>, CliError> {
+    pub(super) fn start(
+        dialer: Dialer,
+        chroot: &str,
+        request_timeout: Duration,
+        messages: Sender<ReaderMessage>,
+    ) -> Result<Arc<Self>, CliError> {
         let (epoch, timeout_ms) = (Instant::now(), request_timeout.as_millis() as u32 * 3 / 2);
         let (stream, session) = dialer.connect(|| SessionMachine::new(timeout_ms, epoch.elapsed().as_nanos() as u64), request_timeout)?;
         let state =
@@ -87,7 +92,7 @@ impl SessionDriver {
         Ok(driver)
     }
 
-    pub fn state(&self) -> MutexGuard<'_, DriverState> {
+    pub(super) fn state(&self) -> MutexGuard<'_, DriverState> {
         self.state.lock().expect("the session lock is not poisoned")
     }
 
@@ -96,12 +101,12 @@ impl SessionDriver {
     }
 
     /// Strips the chroot from `full_path`.
-    pub fn shown_path<'p>(&self, full_path: &'p str) -> &'p str {
+    pub(super) fn shown_path<'p>(&self, full_path: &'p str) -> &'p str {
         path::below(&self.chroot, full_path).unwrap_or(full_path)
     }
 
     /// Sends the requests, and returns the size of each.
-    pub fn send(&self, requests: &[Request<'_>], call: CallId) -> Result<Vec<usize>, CliError> {
+    pub(super) fn send(&self, requests: &[Request<'_>], call: CallId) -> Result<Vec<usize>, CliError> {
         let mut state = self.state();
         if state.stream.is_none() {
             return Err(CliError::NoServer("the connection was lost, reconnecting".into()));
@@ -124,7 +129,7 @@ impl SessionDriver {
     }
 
     /// Abandons an unresponsive connection, and returns the error for the call that waited.
-    pub fn time_out(&self) -> CliError {
+    pub(super) fn time_out(&self) -> CliError {
         self.state().disconnect();
         CliError::Timeout(self.request_timeout.as_secs())
     }

@@ -7,7 +7,7 @@ mod driver;
 mod options;
 
 pub use falconer_client::{ConsumerError, FeedConsumer, FeedOptions};
-pub use options::ConnectOptions;
+pub(crate) use options::ConnectOptions;
 
 use crate::access::ClientSettings;
 use crate::error::CliError;
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 /// Receiving this much shows that a response is arriving, because pings take far less.
 const PROGRESS_BYTES: u64 = 4096;
 /// Maximum number of requests in flight. Servers throttle a connection above a thousand.
-pub const WINDOW: usize = 256;
+pub(crate) const WINDOW: usize = 256;
 /// The lowest request size limit that a server can have.
 const FRAME_BYTES_MIN: usize = 1024;
 

@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 
 /// A node's contents and `Stat`, as read from a server.
-pub type MirroredNode = (SubtreeEntry, Stat);
+pub(super) type MirroredNode = (SubtreeEntry, Stat);
 
 /// Version of a node; changes whenever its data or ACL changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ enum TargetNodeState {
 
 /// Reason why a target node that differs from the source cannot be changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MirrorConflict {
+pub(super) enum MirrorConflict {
     /// Another client has written the node.
     Foreign(String),
     /// The node is ephemeral, or has a descendant that must be kept.
@@ -49,7 +49,7 @@ pub enum MirrorConflict {
 
 /// Tracks which target nodes are copies and which were written by other clients.
 #[derive(Default)]
-pub struct MirrorLedger {
+pub(super) struct MirrorLedger {
     nodes: HashMap<String, TargetNodeState>,
     /// A node that is not in `nodes` is a copy if it was last modified at or before this zxid of the target.
     copied_until: i64,
@@ -60,28 +60,28 @@ pub struct MirrorLedger {
 }
 
 impl MirrorLedger {
-    pub fn new(overwrite: bool) -> MirrorLedger {
+    pub(super) fn new(overwrite: bool) -> MirrorLedger {
         MirrorLedger { overwrite, ..MirrorLedger::default() }
     }
 
     /// Resets tracking after a reconnect, when watch events may have been missed. Nodes written up to `copied_until` count as copies.
-    pub fn resume(&mut self, copied_until: i64) {
+    pub(super) fn resume(&mut self, copied_until: i64) {
         self.copied_until = copied_until;
         self.nodes.retain(|_, known| !matches!(known, TargetNodeState::Ours));
     }
 
     /// Records that this mirror is about to write the node.
-    pub fn note_own(&mut self, path: &str) {
+    pub(super) fn note_own(&mut self, path: &str) {
         self.nodes.insert(path.into(), TargetNodeState::Ours);
     }
 
     /// Forgets a node that no longer exists on either side.
-    pub fn forget(&mut self, path: &str) {
+    pub(super) fn forget(&mut self, path: &str) {
         self.nodes.remove(path);
     }
 
     /// Records that another client has written the node.
-    pub fn note_foreign(&mut self, path: &str) {
+    pub(super) fn note_foreign(&mut self, path: &str) {
         self.nodes.insert(path.into(), TargetNodeState::Foreign);
     }
 
@@ -103,7 +103,7 @@ impl MirrorLedger {
 
     /// Adds to `changes` the writes that make the target's node at `place` equal to the source's. Returns false if the node types differ:
     /// the node must then be deleted and recreated, which needs a full comparison.
-    pub fn plan(
+    pub(super) fn plan(
         &mut self,
         path: &str,
         place: &str,
@@ -150,10 +150,10 @@ fn is_not_ephemeral(owner: NodeOwner) -> bool {
 }
 
 /// A relative path and its `Stat`.
-pub type ListedNode = (String, Stat);
+pub(super) type ListedNode = (String, Stat);
 
 /// Merges two listings in walk order, pairing nodes with the same path. The caller must stop at the first error.
-pub fn side_by_side<E>(
+pub(super) fn side_by_side<E>(
     source: impl Iterator<Item = Result<ListedNode, E>>,
     target: impl Iterator<Item = Result<ListedNode, E>>,
 ) -> impl Iterator<Item = Result<(String, Option<Stat>, Option<Stat>), E>> {
@@ -177,7 +177,7 @@ pub fn side_by_side<E>(
 
 /// Differences between two listings.
 #[derive(Default)]
-pub struct ListingDiff {
+pub(super) struct ListingDiff {
     /// Nodes that exist only in the source; parents first.
     pub missing: Vec<String>,
     /// Nodes that exist on both sides and whose data or ACL may differ.
@@ -196,14 +196,14 @@ pub struct ListingDiff {
 
 impl ListingDiff {
     /// Nodes in `excluded` are ignored on both sides.
-    pub fn new(excluded: &[String]) -> ListingDiff {
+    pub(super) fn new(excluded: &[String]) -> ListingDiff {
         let mut diff = ListingDiff::default();
         excluded.iter().for_each(|path| diff.keep(path));
         diff
     }
 
     /// Records the next pair of nodes. `is_root` is true if the target's node is the root of the whole tree.
-    pub fn take(
+    pub(super) fn take(
         &mut self,
         path: String,
         source: Option<Stat>,
@@ -251,12 +251,12 @@ impl ListingDiff {
     }
 
     /// Returns true if a node must be recreated with a different type, which needs another pass.
-    pub fn is_replacing(&self) -> bool {
+    pub(super) fn is_replacing(&self) -> bool {
         self.replaced.is_some()
     }
 
     /// Returns the nodes to delete from the target, children first.
-    pub fn surplus(&self) -> impl Iterator<Item = (&str, &Stat)> {
+    pub(super) fn surplus(&self) -> impl Iterator<Item = (&str, &Stat)> {
         self.surplus.iter().rev().filter(|(path, _)| !self.kept.contains(path)).map(|(path, stat)| (path.as_str(), stat))
     }
 }

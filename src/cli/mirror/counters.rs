@@ -12,7 +12,7 @@ use falconer_core::tree::owner::NodeOwner;
 ///
 /// A server deletes an empty container once it has had a child. A mirror that keeps running would recreate and advance it again and
 /// again, so such containers are included only if `is_final` is true.
-pub fn lagging(target: &mut MirrorEndpoint, source_nodes: &[ListedNode], is_final: bool) -> Result<Vec<CounterAdvance>, CliError> {
+pub(super) fn lagging(target: &mut MirrorEndpoint, source_nodes: &[ListedNode], is_final: bool) -> Result<Vec<CounterAdvance>, CliError> {
     let used: Vec<&ListedNode> = source_nodes.iter().filter(|(_, stat)| counter(stat) > 0).collect();
     let copies = target.stats(used.iter().map(|(path, _)| path))?;
     let advances = used.into_iter().zip(copies).filter_map(|((path, source), copy)| {

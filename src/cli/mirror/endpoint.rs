@@ -21,7 +21,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// Shortest delay that is worth sleeping for.
 const SLEEP_MIN: Duration = Duration::from_millis(10);
 
-pub struct MirrorEndpoint {
+pub(super) struct MirrorEndpoint {
     /// Server and path, as shown in messages.
     pub name: String,
     access: ClientSettings,
@@ -36,7 +36,7 @@ pub struct MirrorEndpoint {
 }
 
 impl MirrorEndpoint {
-    pub fn open(access: ClientSettings, timeout_s: u32, top: &str) -> Result<MirrorEndpoint, CliError> {
+    pub(super) fn open(access: ClientSettings, timeout_s: u32, top: &str) -> Result<MirrorEndpoint, CliError> {
         let connection = ClientConnection::open(&access, timeout_s)?;
         Ok(MirrorEndpoint {
             name: format!("{}{}", access.server, top),
@@ -50,7 +50,7 @@ impl MirrorEndpoint {
     }
 
     /// Checks that the server responds, opening a new session if the old one has expired. Discards queued events.
-    pub fn reconnect(&mut self) -> Result<(), CliError> {
+    pub(super) fn reconnect(&mut self) -> Result<(), CliError> {
         if self.connection.is_over() {
             self.connection = ClientConnection::open(&self.access, self.timeout_s)?;
         }
@@ -60,24 +60,24 @@ impl MirrorEndpoint {
     }
 
     /// Waits until the server has applied every write that its ensemble has acknowledged.
-    pub fn sync(&mut self) -> Result<(), CliError> {
+    pub(super) fn sync(&mut self) -> Result<(), CliError> {
         self.connection.call(&Request::Sync { path: self.server_path().into() }, &self.top).map(drop)
     }
 
     /// Returns the root of the subtree, including the chroot.
-    pub fn server_path(&self) -> String {
+    pub(super) fn server_path(&self) -> String {
         self.connection.full_path(&self.top)
     }
 
     /// Sets a persistent recursive watch on the subtree, if the server supports it.
-    pub fn watch(&mut self) -> Result<(), CliError> {
+    pub(super) fn watch(&mut self) -> Result<(), CliError> {
         let watch = Request::AddWatch { path: self.server_path().into(), mode: RECURSIVE };
         self.has_recursive_watches = self.connection.knows(&watch)?;
         if self.has_recursive_watches { self.connection.call(&watch, &self.top).map(drop) } else { Ok(()) }
     }
 
     /// Drains the watch events and returns their relative paths. Waits until `wait_until` for the first event.
-    pub fn changed(&mut self, wait_until: Instant) -> Result<Vec<String>, CliError> {
+    pub(super) fn changed(&mut self, wait_until: Instant) -> Result<Vec<String>, CliError> {
         let (mut changed, mut until) = (Vec::new(), wait_until);
         while let Some(event) = self.connection.next_event(Some(until)) {
             until = Instant::now();
@@ -91,7 +91,7 @@ impl MirrorEndpoint {
         Ok(changed)
     }
 
-    pub fn read(&mut self, paths: &[String], with_acl: bool) -> Result<Vec<Option<MirroredNode>>, CliError> {
+    pub(super) fn read(&mut self, paths: &[String], with_acl: bool) -> Result<Vec<Option<MirroredNode>>, CliError> {
         let places: Vec<String> = paths.iter().map(|path| join(&self.top, path)).collect();
         read_nodes(
             &mut self.connection,
@@ -100,13 +100,13 @@ impl MirrorEndpoint {
         )
     }
 
-    pub fn stats<'p>(&mut self, paths: impl Iterator<Item = &'p String>) -> Result<Vec<Option<Stat>>, CliError> {
+    pub(super) fn stats<'p>(&mut self, paths: impl Iterator<Item = &'p String>) -> Result<Vec<Option<Stat>>, CliError> {
         let full_paths: Vec<String> = paths.map(|path| self.connection.full_path(&join(&self.top, path))).collect();
         stats(&mut self.connection, &full_paths, self.reads_types)
     }
 
     /// Lists the subtree in walk order. If `may_be_missing` is true, a missing root yields an empty listing instead of an error.
-    pub fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<ListedNode, CliError>> {
+    pub(super) fn list(&mut self, without: &[String], may_be_missing: bool) -> impl Iterator<Item = Result<ListedNode, CliError>> {
         let without = without.iter().map(|path| self.connection.full_path(&join(&self.top, path))).collect();
         let mut walk = SubtreeWalk::from(&self.top).without(without).with_types(self.reads_types);
         std::iter::from_fn(move || {
@@ -124,7 +124,7 @@ impl MirrorEndpoint {
 }
 
 /// Limits the number of nodes processed per second, and stops the work between nodes when a signal arrives.
-pub struct MirrorRateLimiter {
+pub(super) struct MirrorRateLimiter {
     per_second: u32,
     since: Instant,
     nodes: usize,
@@ -133,11 +133,11 @@ pub struct MirrorRateLimiter {
 }
 
 impl MirrorRateLimiter {
-    pub fn new(per_second: u32) -> MirrorRateLimiter {
+    pub(super) fn new(per_second: u32) -> MirrorRateLimiter {
         MirrorRateLimiter { per_second, since: Instant::now(), nodes: 0, signal: Arc::default() }
     }
 
-    pub fn check(&self) -> Result<(), CliError> {
+    pub(super) fn check(&self) -> Result<(), CliError> {
         match self.signal.load(Ordering::Relaxed) {
             0 => Ok(()),
             signal => Err(CliError::Signal(signal as i32)),
@@ -145,7 +145,7 @@ impl MirrorRateLimiter {
     }
 
     /// Accounts for `nodes` more nodes and sleeps as long as the rate limit requires.
-    pub fn spend(&mut self, nodes: usize) -> Result<(), CliError> {
+    pub(super) fn spend(&mut self, nodes: usize) -> Result<(), CliError> {
         self.nodes += nodes;
         loop {
             self.check()?;

@@ -33,7 +33,7 @@ struct CopiedNode {
 
 /// What one pass found.
 #[derive(Default)]
-pub struct Pass {
+pub(super) struct Pass {
     /// Number of nodes that were created, changed or deleted since the previous pass.
     pub changes: usize,
     pub last_changed: String,
@@ -49,7 +49,7 @@ impl Pass {
 }
 
 #[derive(Default)]
-pub struct ExactCopy {
+pub(super) struct ExactCopy {
     nodes: HashMap<Box<str>, CopiedNode>,
     /// Holds only the ACLs, until [`ExactCopy::into_tree`].
     tree: ZkTree,
@@ -59,12 +59,12 @@ pub struct ExactCopy {
 }
 
 impl ExactCopy {
-    pub fn node_count(&self) -> usize {
+    pub(super) fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
     /// Makes one pass. After an error, another pass may follow.
-    pub fn refresh(&mut self, server: &mut MirrorEndpoint, limiter: &mut MirrorRateLimiter) -> Result<Pass, CliError> {
+    pub(super) fn refresh(&mut self, server: &mut MirrorEndpoint, limiter: &mut MirrorRateLimiter) -> Result<Pass, CliError> {
         server.reconnect()?;
         self.pass += 1;
         let (mut pass, mut waiting) = (Pass::default(), vec![ROOT.to_owned()]);
@@ -128,7 +128,7 @@ impl ExactCopy {
     }
 
     /// Returns the nodes as Falconer stores them, with the system nodes that the server lacks.
-    pub fn into_tree(self) -> ZkTree {
+    pub(super) fn into_tree(self) -> ZkTree {
         let is_converted = self.is_converted_keeper();
         if is_converted {
             stderr_line!("this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers");

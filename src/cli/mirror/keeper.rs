@@ -9,10 +9,10 @@ use falconer_wire::request::Request;
 use std::sync::Once;
 
 /// The subtree in which Keeper describes itself. A copy would make ClickHouse use features that the target lacks.
-pub const KEEPER: &str = "/keeper";
+pub(super) const KEEPER: &str = "/keeper";
 
 /// Returns true if [`KEEPER`] describes the server, and is not an application's node of that name.
-pub fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, CliError> {
+pub(super) fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, CliError> {
     match server.call(&Request::GetChildren2 { path: KEEPER.into(), watch: false }, KEEPER) {
         Err(error) if error.is(Code::NO_NODE) || error.is(Code::NO_AUTH) => Ok(false),
         listing => Ok(listing?.reply().children_and_stat()?.0.iter().any(|name| matches!(&**name, "api_version" | "feature_flags"))),
@@ -20,7 +20,7 @@ pub fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, CliError>
 }
 
 /// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated table has.
-pub fn warn_if_clickhouse(path: &str) {
+pub(super) fn warn_if_clickhouse(path: &str) {
     static WARNING: Once = Once::new();
     if matches!(name(path), "clickhouse" | "block_numbers") {
         WARNING.call_once(|| {

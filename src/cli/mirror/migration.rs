@@ -41,7 +41,7 @@ fn limiter(arguments: &Mirror) -> MirrorRateLimiter {
     MirrorRateLimiter::new(if arguments.typed.contains("rate") { arguments.rate } else { u32::MAX })
 }
 
-pub fn to_backup(arguments: &Mirror, path: &Path) -> Result<(), CliError> {
+pub(super) fn to_backup(arguments: &Mirror, path: &Path) -> Result<(), CliError> {
     let file = NewBackupFile::create(path, arguments.overwrite)?;
     let mut source = open(arguments, arguments.source_access()?, &arguments.source.path)?;
     if !source.reads_types {
@@ -105,7 +105,7 @@ fn wait_for_deletion(source: &mut MirrorEndpoint, paths: &[String], timeout: Dur
     }
 }
 
-pub fn verify(arguments: &Mirror) -> Result<(), CliError> {
+pub(super) fn verify(arguments: &Mirror) -> Result<(), CliError> {
     let source = open(arguments, arguments.source_access()?, &arguments.source.path)?;
     let target = open(arguments, arguments.target_access()?, &arguments.target().path)?;
     if source.name == target.name {

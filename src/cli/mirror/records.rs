@@ -21,7 +21,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 /// Root of the bookkeeping nodes. Like `/zookeeper`, it is never mirrored.
-pub const MIRRORS: &str = "/falconer-mirrors";
+pub(super) const MIRRORS: &str = "/falconer-mirrors";
 const RUNNING: &str = "/falconer-mirrors/running";
 const COPIES: &str = "/falconer-mirrors/copies";
 /// Extra time beyond the session timeout to wait for a dead mirror's session to expire.
@@ -30,7 +30,7 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Records the source of a mirrored subtree.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MirrorOrigin {
+pub(super) struct MirrorOrigin {
     /// The source as given on the command line.
     pub source: String,
     /// Lower bound on the source's zxid when this record was written.
@@ -48,7 +48,7 @@ fn top(name: &str) -> String {
 
 /// Locks `top` against other mirrors for the lifetime of the session. Waits long enough for a dead mirror's session to expire. `top`
 /// includes the chroot.
-pub fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLimiter) -> Result<(), CliError> {
+pub(super) fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLimiter) -> Result<(), CliError> {
     let node = child(RUNNING, &name(top));
     create_parents(to, &node)?;
     let (name, until) = (own_name(), Instant::now() + to.session_timeout() + EXPIRY_SLACK);
@@ -78,7 +78,7 @@ pub fn lock(to: &mut ClientConnection, top: &str, limiter: &MirrorRateLimiter) -
 }
 
 /// Returns the targets of running mirrors in this ensemble that overlap the subtree `own`.
-pub fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliError> {
+pub(super) fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliError> {
     let names = match to.call(&Request::GetChildren { path: RUNNING.into(), watch: false }, RUNNING) {
         Err(error) if error.is(Code::NO_NODE) => return Ok(Vec::new()),
         answer => answer?.reply().children()?.iter().map(|name| top(name)).collect::<Vec<_>>(),
@@ -87,7 +87,7 @@ pub fn written(to: &mut ClientConnection, own: &str) -> Result<Vec<String>, CliE
 }
 
 /// Returns the source record of `top` and the zxid that last wrote it.
-pub fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
+pub(super) fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(MirrorOrigin, i64)>, CliError> {
     let node = node(top);
     match to.call(&Request::GetData { path: node.as_str().into(), watch: false }, &node) {
         Err(error) if error.is(Code::NO_NODE) => Ok(None),
@@ -101,7 +101,7 @@ pub fn read(to: &mut ClientConnection, top: &str) -> Result<Option<(MirrorOrigin
 }
 
 /// Creates or replaces the source record of `top`.
-pub fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), CliError> {
+pub(super) fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), CliError> {
     let node = node(top);
     create_parents(to, &node)?;
     let create = CreateRequest { path: node.as_str().into(), data: Some(copied), acl: OPEN_ACL, mode: CreateMode::Persistent };
@@ -114,7 +114,7 @@ pub fn write(to: &mut ClientConnection, top: &str, copied: &[u8]) -> Result<(), 
 }
 
 /// Returns the path of the source record of `top`.
-pub fn node(top: &str) -> String {
+pub(super) fn node(top: &str) -> String {
     child(COPIES, &name(top))
 }
 

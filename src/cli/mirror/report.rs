@@ -12,7 +12,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum MirrorState {
+pub(super) enum MirrorState {
     Copying,
     /// A comparison found no differences.
     Equal,
@@ -33,7 +33,7 @@ struct MirrorReportJson<'a> {
     message: &'a str,
 }
 
-pub struct MirrorReport {
+pub(super) struct MirrorReport {
     pub out: CommandOutput,
     done: ChangeCounts,
     /// Changes since the mirror started.
@@ -43,28 +43,28 @@ pub struct MirrorReport {
 }
 
 impl MirrorReport {
-    pub fn new(json: bool) -> MirrorReport {
+    pub(super) fn new(json: bool) -> MirrorReport {
         let none = ChangeCounts::default();
         MirrorReport { out: CommandOutput::new(json, false), done: none, total: none, behind: Duration::ZERO, last_printed: Instant::now() }
     }
 
-    pub fn add(&mut self, done: ChangeCounts) {
+    pub(super) fn add(&mut self, done: ChangeCounts) {
         self.done += done;
         self.total += done;
     }
 
     /// Records the replication lag of a change that has just been applied.
-    pub fn note_behind(&mut self, behind: Duration) {
+    pub(super) fn note_behind(&mut self, behind: Duration) {
         self.behind = self.behind.max(behind);
     }
 
     /// Reports that a comparison of `nodes` nodes found no differences.
-    pub fn print_equal(&mut self, nodes: usize) -> Result<(), CliError> {
+    pub(super) fn print_equal(&mut self, nodes: usize) -> Result<(), CliError> {
         let done = if self.done == ChangeCounts::default() { String::new() } else { format!("; {}", self.done) };
         self.print(MirrorState::Equal, &format!("equal: {nodes} nodes{done}"))
     }
 
-    pub fn print(&mut self, state: MirrorState, message: &str) -> Result<(), CliError> {
+    pub(super) fn print(&mut self, state: MirrorState, message: &str) -> Result<(), CliError> {
         let time_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
         let line = MirrorReportJson { time_ms, state, done: self.done, behind_ms: self.behind.as_millis() as u64, message };
         self.out.result(&line, format_args!("{}  {message}", log_date(time_ms)))?;
@@ -73,7 +73,7 @@ impl MirrorReport {
     }
 
     /// Prints a progress line if one is due and something has changed.
-    pub fn print_progress(&mut self, state: MirrorState) -> Result<(), CliError> {
+    pub(super) fn print_progress(&mut self, state: MirrorState) -> Result<(), CliError> {
         if self.last_printed.elapsed() < PROGRESS_INTERVAL || self.done == ChangeCounts::default() {
             return Ok(());
         }

@@ -27,14 +27,14 @@ use std::time::{Duration, Instant};
 /// Maximum number of deletes per transaction.
 const DELETE_AT_ONCE: usize = 1000;
 /// Maximum number of comparisons with `--once`. Needing more means that the source keeps changing.
-pub const PASSES: usize = 5;
+pub(super) const PASSES: usize = 5;
 /// Maximum number of attempts to read the changed nodes without a concurrent change.
 const READ_ATTEMPTS_MAX: usize = 3;
 /// Maximum number of consecutive transactions that may fail because of concurrent writes to the target.
 const REJECTIONS_MAX: usize = 10;
 /// Interval between checks for signals and for the target's watch events.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-pub const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// Number of counter steps that count as one node for `--rate`. They are batched and carry no data.
 const STEPS_PER_NODE: usize = 10;
 /// Interval at which the sequence counters of changed directories are copied while following.
@@ -44,9 +44,9 @@ const COUNTERS_INTERVAL: Duration = Duration::from_millis(500);
 const COMPARE_EVERY: Duration = Duration::from_secs(600);
 const COMPARE_EVERY_WITHOUT_WATCHES: Duration = Duration::from_secs(10);
 /// Minimum ratio of the pause between comparisons to the time spent listing.
-pub const PAUSE_FACTOR: u32 = 9;
+pub(super) const PAUSE_FACTOR: u32 = 9;
 
-pub struct MirrorTask<'a> {
+pub(super) struct MirrorTask<'a> {
     arguments: &'a Mirror,
     source: MirrorEndpoint,
     target: MirrorEndpoint,
@@ -66,7 +66,7 @@ pub struct MirrorTask<'a> {
 }
 
 impl<'a> MirrorTask<'a> {
-    pub fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
+    pub(super) fn open(arguments: &'a Mirror) -> Result<MirrorTask<'a>, CliError> {
         let timeout_s = arguments.to.timeout_s();
         let mut source = MirrorEndpoint::open(arguments.source_access()?, timeout_s, &arguments.source.path)?;
         let mut target = MirrorEndpoint::open(arguments.target_access()?, timeout_s, &arguments.target().path)?;
@@ -110,7 +110,7 @@ impl<'a> MirrorTask<'a> {
     }
 
     /// Prints the changes that a real run would make.
-    pub fn show(&mut self) -> Result<(), CliError> {
+    pub(super) fn show(&mut self) -> Result<(), CliError> {
         self.ledger.overwrite = true;
         self.probe_types()?;
         let diff = self.list()?;
@@ -128,7 +128,7 @@ impl<'a> MirrorTask<'a> {
     }
 
     /// Runs until a signal arrives or, with `--once`, until source and target are equal.
-    pub fn run(&mut self) -> Result<(), CliError> {
+    pub(super) fn run(&mut self) -> Result<(), CliError> {
         loop {
             let done = self.begin().and_then(|()| if self.arguments.once { Ok(()) } else { self.follow() });
             match done {
@@ -139,7 +139,7 @@ impl<'a> MirrorTask<'a> {
         }
     }
 
-    pub fn close(self) {
+    pub(super) fn close(self) {
         self.source.connection.close();
         self.target.connection.close();
     }
@@ -566,6 +566,6 @@ fn surplus(target: &MirrorEndpoint, diff: &ListingDiff) -> Vec<SubtreeEntry> {
 }
 
 /// Returns true if a connection or session failed, rather than a request.
-pub fn is_interruption(error: &CliError) -> bool {
+pub(super) fn is_interruption(error: &CliError) -> bool {
     error.is_interruption() || matches!(error, CliError::Expired) || matches!(error, CliError::Io(_)) && !error.is_closed_pipe()
 }

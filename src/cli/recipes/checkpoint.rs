@@ -47,7 +47,7 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     /// Locks the checkpoint of the feed of `path`. The file need not exist.
-    pub fn lock(file: &Path, path: &str, recursive: bool) -> Result<Checkpoint, CliError> {
+    pub(super) fn lock(file: &Path, path: &str, recursive: bool) -> Result<Checkpoint, CliError> {
         let lock = private_files::options().create(true).custom_flags(libc::O_NOFOLLOW).open(file.with_added_extension("lock"));
         let lock = lock.map_err(|error| failed(file, error))?;
         lock.try_lock().map_err(|error| match error {
@@ -58,7 +58,7 @@ impl Checkpoint {
     }
 
     /// Returns the start of the feed and the unfinished work, or `None` if the file does not exist.
-    pub fn load(&self) -> Result<Option<(FeedStart, Option<Unfinished>)>, CliError> {
+    pub(super) fn load(&self) -> Result<Option<(FeedStart, Option<Unfinished>)>, CliError> {
         let text = match fs::read(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             text => text.map_err(|error| failed(&self.file, error))?,
@@ -73,7 +73,7 @@ impl Checkpoint {
         Ok(Some((parse_feed_start(&after).map_err(|why| invalid(&why))?, unfinished)))
     }
 
-    pub fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
+    pub(super) fn save(&self, after: &str, unfinished: Option<Unfinished>) -> Result<(), CliError> {
         let (of, done) = if let Some(Unfinished::Transaction { of, done }) = unfinished { (Some(of), done) } else { (None, 0) };
         let in_snapshot = matches!(unfinished, Some(Unfinished::Snapshot));
         let record = Record { path: self.path.clone(), recursive: self.recursive, after: after.into(), done, of, in_snapshot };

@@ -18,7 +18,7 @@ use std::time::Instant;
 const KAZOO_INFIX: &str = "__lock__";
 
 /// This client's nodes in the queue.
-pub struct LockContender {
+pub(super) struct LockContender {
     parent: String,
     /// In the order of their sequence numbers; never empty.
     pub nodes: Vec<String>,
@@ -28,7 +28,7 @@ pub struct LockContender {
 
 impl LockContender {
     /// Joins the queue under `parent`, creating `parent` if needed. `kind` is `lock` or `latch`, as in Curator's recipes.
-    pub fn join(to: &mut ClientConnection, parent: &str, kind: &str, data: &[u8]) -> Result<LockContender, CliError> {
+    pub(super) fn join(to: &mut ClientConnection, parent: &str, kind: &str, data: &[u8]) -> Result<LockContender, CliError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| CliError::Failed(error.to_string()))?;
         let id = format!("_c_{:032x}", u128::from_ne_bytes(id));
@@ -58,7 +58,7 @@ impl LockContender {
     }
 
     /// Waits until this contender is first in the queue. Returns false if `deadline` passes first.
-    pub fn wait(&self, to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
+    pub(super) fn wait(&self, to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
         loop {
             let queue = retry_on_disconnect(to, |to| queue(to, &self.parent))?;
             let position = queue.iter().position(|node| *node == self.nodes[0]).ok_or(CliError::Lost)?;
@@ -88,7 +88,7 @@ fn queue(to: &mut ClientConnection, parent: &str) -> Result<Vec<String>, CliErro
 }
 
 /// Waits until a watch fires or is lost in a reconnect. Returns false if `deadline` passes first.
-pub fn wait_for_watch(to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
+pub(super) fn wait_for_watch(to: &mut ClientConnection, deadline: Option<Instant>) -> Result<bool, CliError> {
     loop {
         match to.next_event(deadline) {
             None => return Ok(false),
@@ -101,7 +101,7 @@ pub fn wait_for_watch(to: &mut ClientConnection, deadline: Option<Instant>) -> R
 }
 
 /// Returns the names of a node's children, unsorted.
-pub fn children(to: &mut ClientConnection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
+pub(super) fn children(to: &mut ClientConnection, path: &str, watch: bool) -> Result<Vec<String>, CliError> {
     let reply = to.call(&Request::GetChildren { path: to.full_path(path).into(), watch }, path)?;
     Ok(reply.reply().children()?.into_iter().map(Into::into).collect())
 }

@@ -45,14 +45,14 @@ pub(super) struct FeedHandler<'a> {
 }
 
 impl<'a> FeedHandler<'a> {
-    pub fn new(program: &'a [OsString], json: bool, checkpoint: Option<Checkpoint>) -> Result<FeedHandler<'a>, CliError> {
+    pub(super) fn new(program: &'a [OsString], json: bool, checkpoint: Option<Checkpoint>) -> Result<FeedHandler<'a>, CliError> {
         let signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM])?;
         Ok(FeedHandler { program, out: CommandOutput::new(json, false), checkpoint, signals, stop_signal: None })
     }
 
     /// Repeats the snapshot at `at`, as far as its nodes are in the new snapshot that `feed` starts with. The feed from `at` then reports
     /// what has happened to them since. Returns the exit code.
-    pub fn repeat_snapshot(&mut self, feed: &mut FeedConsumer, at: FeedPosition) -> Result<u8, CliError> {
+    pub(super) fn repeat_snapshot(&mut self, feed: &mut FeedConsumer, at: FeedPosition) -> Result<u8, CliError> {
         loop {
             self.check_signals()?;
             let event = feed.recv_timeout(SIGNAL_INTERVAL).map_err(|error| feed_error(error, true))?;
@@ -74,7 +74,7 @@ impl<'a> FeedHandler<'a> {
     }
 
     /// Handles the feed, which begins at `start`, except for the finished changes of an `unfinished` transaction. Returns the exit code.
-    pub fn run(
+    pub(super) fn run(
         &mut self,
         feed: &mut FeedConsumer,
         start: FeedStart,

@@ -22,13 +22,13 @@ struct ChildGuard<'n> {
 }
 
 impl<const REQUIRED: bool> ChildProgram<REQUIRED> {
-    pub fn is_given(&self) -> bool {
+    pub(crate) fn is_given(&self) -> bool {
         !self.words.is_empty()
     }
 
     /// Runs the program until it exits or one of `nodes` may be lost, and returns its exit code. If `input` is given, the program reads it
     /// on standard input; otherwise it inherits this process's standard input.
-    pub fn run_while(
+    pub(crate) fn run_while(
         &self,
         nodes: &[String],
         to: &mut ClientConnection,

@@ -16,7 +16,7 @@ mod watch;
 pub use lock::{Elect, Lock};
 pub use member::MemberArgs;
 pub use queue::QueueArgs;
-pub use supervisor::run_if_requested as supervise_if_requested;
+pub(crate) use supervisor::run_if_requested as supervise_if_requested;
 pub use watch::WatchArgs;
 
 use crate::connection::{ClientConnection, ConnectOptions, SessionEvent};
@@ -60,14 +60,14 @@ pub fn run(command: &impl HoldCommand) -> ExitCode {
 
 /// The child command after `--`. Optional unless `REQUIRED` is true.
 #[derive(Args, Debug)]
-pub struct ChildProgram<const REQUIRED: bool> {
+pub(crate) struct ChildProgram<const REQUIRED: bool> {
     /// Command to run, with its arguments.
     #[arg(last = true, required = REQUIRED, value_name = "COMMAND")]
     words: Vec<std::ffi::OsString>,
 }
 
 /// Returns `HOSTNAME:PID`, which identifies this process as a holder.
-pub fn own_name() -> String {
+pub(crate) fn own_name() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}:{}", host.trim(), std::process::id())
 }

@@ -11,7 +11,7 @@ use std::{fs, io, thread};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub struct ProcessTree {
+pub(super) struct ProcessTree {
     child: Pid,
     /// Processes that were started before the child, such as a `tee` that the calling shell left behind.
     unrelated: Vec<Pid>,
@@ -20,7 +20,7 @@ pub struct ProcessTree {
 
 impl ProcessTree {
     /// Starts `command`. Also returns its standard input, if that is a pipe.
-    pub fn spawn(command: &mut Command) -> io::Result<(ProcessTree, Option<ChildStdin>)> {
+    pub(super) fn spawn(command: &mut Command) -> io::Result<(ProcessTree, Option<ChildStdin>)> {
         // Emulators may lack this call. The tree then loses only its orphans.
         let _ = set_child_subreaper(Some(getpid()));
         let has_children = wait(WaitOptions::NOHANG).is_ok();
@@ -30,7 +30,7 @@ impl ProcessTree {
     }
 
     /// Returns the child's exit code once it has exited. As in a shell, that is 128 plus the signal number if it was killed.
-    pub fn exit_code(&mut self) -> Option<u8> {
+    pub(super) fn exit_code(&mut self) -> Option<u8> {
         while let Ok(Some((process, status))) = wait(WaitOptions::NOHANG) {
             if process == self.child {
                 self.exit_code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal)).map(|code| code as u8);
@@ -40,7 +40,7 @@ impl ProcessTree {
     }
 
     /// Sends a signal to the child, and to its process group if it leads one.
-    pub fn signal(&self, number: i32) {
+    pub(super) fn signal(&self, number: i32) {
         if let Some(signal) = Signal::from_named_raw(number).filter(|_| self.exit_code.is_none()) {
             // The child may be exiting.
             let _ = kill_process_group(self.child, signal).or_else(|_| kill_process(self.child, signal));
@@ -48,7 +48,7 @@ impl ProcessTree {
     }
 
     /// Sends SIGTERM to all processes. Kills those that remain after `grace`, or as soon as `may_wait` returns false.
-    pub fn terminate(&mut self, grace: Duration, may_wait: impl Fn() -> bool) {
+    pub(super) fn terminate(&mut self, grace: Duration, may_wait: impl Fn() -> bool) {
         let deadline = Instant::now() + grace;
         self.signal_all(Signal::TERM);
         while !descendants(&self.unrelated).is_empty() && Instant::now() < deadline && may_wait() {
@@ -58,7 +58,7 @@ impl ProcessTree {
     }
 
     /// Kills all processes and waits until they have exited.
-    pub fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         self.signal(Signal::KILL.as_raw());
         // A process may start another between the listing and the signal.
         while self.signal_all(Signal::KILL) > 0 {
@@ -77,7 +77,7 @@ impl ProcessTree {
 }
 
 /// Returns true if a shell would report a process that a signal killed with this exit code.
-pub fn was_killed(exit_code: u8) -> bool {
+pub(super) fn was_killed(exit_code: u8) -> bool {
     (129..=192).contains(&exit_code)
 }
 

@@ -29,7 +29,7 @@ static IS_AVAILABLE: AtomicBool = AtomicBool::new(false);
 
 /// Returns a command that runs `program` under a supervisor, or directly if this executable cannot act as one. With `own_group` the
 /// program leads a new process group; otherwise it stays in this one and can use the terminal.
-pub fn command(program: &[OsString], own_group: bool) -> Command {
+pub(super) fn command(program: &[OsString], own_group: bool) -> Command {
     if !IS_AVAILABLE.load(Ordering::Relaxed) || !Path::new(OWN_EXECUTABLE).exists() {
         return direct_command(program, own_group);
     }
@@ -50,13 +50,13 @@ fn direct_command(program: &[OsString], own_group: bool) -> Command {
 }
 
 /// Reports a failure to start `program`, and returns the exit code that a shell would use.
-pub fn not_started(program: &OsStr, error: &io::Error) -> u8 {
+pub(super) fn not_started(program: &OsStr, error: &io::Error) -> u8 {
     stderr_line!("cannot start {}: {error}", program.display());
     if error.kind() == ErrorKind::NotFound { 127 } else { 126 }
 }
 
 /// Runs the supervisor and exits, if this process was started by [`command`].
-pub fn run_if_requested() {
+pub(crate) fn run_if_requested() {
     IS_AVAILABLE.store(true, Ordering::Relaxed);
     if let [_, marker, parent, mode, program @ ..] = &std::env::args_os().collect::<Vec<_>>()[..]
         && marker == MARKER

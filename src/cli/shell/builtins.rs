@@ -9,7 +9,7 @@ use std::io::Write;
 use std::sync::atomic::Ordering;
 
 #[derive(Subcommand, Debug)]
-pub enum ShellBuiltin {
+pub(super) enum ShellBuiltin {
     /// Close the session and connect to another server.
     Connect {
         /// HOST:PORT,... Default: the current servers.
@@ -49,14 +49,14 @@ pub enum ShellBuiltin {
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OnOff {
+pub(super) enum OnOff {
     On,
     Off,
 }
 
 /// Mode of addWatch. The discriminants are the protocol's values.
 #[derive(ValueEnum, Clone, Copy, Debug)]
-pub enum AddWatchModeArg {
+pub(super) enum AddWatchModeArg {
     /// Watch the node and its list of children.
     #[value(alias = "PERSISTENT")]
     Persistent,

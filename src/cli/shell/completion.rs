@@ -14,13 +14,13 @@ use rustyline::{Context, Helper};
 /// Maximum number of names to offer.
 const NAMES_MAX: usize = 200;
 
-pub struct ShellCompleter {
+pub(super) struct ShellCompleter {
     open: ShellConnection,
     commands: clap::Command,
 }
 
 impl ShellCompleter {
-    pub fn new(open: ShellConnection) -> ShellCompleter {
+    pub(super) fn new(open: ShellConnection) -> ShellCompleter {
         let mut commands = ShellLine::command();
         // Adds the generated `--help` option to every command.
         commands.build();

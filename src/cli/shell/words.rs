@@ -3,7 +3,7 @@
 //! A quote is special only at the start of a word, and a backslash is not special at all, so `{"a":"b\n"}` is one word and stays as it is.
 
 /// Returns the words of `line`, or `None` if a quote is not closed.
-pub fn split(line: &str) -> Option<Vec<String>> {
+pub(super) fn split(line: &str) -> Option<Vec<String>> {
     let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
     // zkCli has no comments. These two forms leave `#ff0000`, and a `#` as the last word, for data.
     while !(rest.is_empty() || rest.starts_with("# ") || words.is_empty() && rest.starts_with('#')) {

@@ -19,11 +19,11 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// MAC key derived from the peer secret.
 #[derive(Clone)]
-pub struct ControlKey([u8; 32]);
+pub(super) struct ControlKey([u8; 32]);
 
 impl ControlKey {
     /// Derives the key from the configuration. As for peer links, servers on loopback addresses need no secret.
-    pub fn of(config: &Config) -> Result<ControlKey, String> {
+    pub(super) fn of(config: &Config) -> Result<ControlKey, String> {
         let secret = config.ensemble.as_ref().and_then(|ensemble| ensemble.secret.as_ref());
         if secret.is_none() && config.links.tls.certificate.is_some() {
             return Err(
@@ -35,13 +35,13 @@ impl ControlKey {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ControlRole {
+pub(super) enum ControlRole {
     Client,
     Server,
 }
 
 /// One authenticated control connection.
-pub struct ControlChannel {
+pub(super) struct ControlChannel {
     stream: TcpStream,
     side: ControlRole,
     key: [u8; 32],
@@ -51,7 +51,7 @@ pub struct ControlChannel {
 
 impl ControlChannel {
     /// Exchanges nonces and derives the connection's key. The caller must set the stream's timeouts.
-    pub fn open(mut stream: TcpStream, key: &ControlKey, side: ControlRole) -> io::Result<ControlChannel> {
+    pub(super) fn open(mut stream: TcpStream, key: &ControlKey, side: ControlRole) -> io::Result<ControlChannel> {
         let (mut own, mut theirs) = ([0; NONCE_BYTES], [0; NONCE_BYTES]);
         getrandom::fill(&mut own).map_err(Error::other)?;
         stream.set_nodelay(true)?;
@@ -62,7 +62,7 @@ impl ControlChannel {
         Ok(ControlChannel { stream, side, key, sent: 0, received: 0 })
     }
 
-    pub fn send<T: Serialize>(&mut self, message: &T) -> io::Result<()> {
+    pub(super) fn send<T: Serialize>(&mut self, message: &T) -> io::Result<()> {
         let text = serde_json::to_vec(message)?;
         let mut frame = (text.len() as u32).to_le_bytes().to_vec();
         frame.extend(self.mac(self.side, self.sent, &text).as_bytes());
@@ -71,7 +71,7 @@ impl ControlChannel {
         self.stream.write_all(&frame)
     }
 
-    pub fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    pub(super) fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let (mut len, mut proof) = ([0; 4], [0; 32]);
         self.stream.read_exact(&mut len)?;
         self.stream.read_exact(&mut proof)?;

@@ -21,7 +21,7 @@ const LOG_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which a server without an old leader, or in a switch, checks whether the switch has completed.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct ControlHandler {
+pub(super) struct ControlHandler {
     config: Config,
     link: Arc<ZkLeaderLink>,
     relay: Arc<Relay>,
@@ -36,7 +36,7 @@ pub struct ControlHandler {
 }
 
 impl ControlHandler {
-    pub fn new(
+    pub(super) fn new(
         config: &Config,
         link: Arc<ZkLeaderLink>,
         relay: Arc<Relay>,
@@ -59,7 +59,7 @@ impl ControlHandler {
         self.store.lock().expect("the store lock is not poisoned")
     }
 
-    pub fn on_connection(self: &Arc<Self>, stream: TcpStream, key: &ControlKey) -> io::Result<()> {
+    pub(super) fn on_connection(self: &Arc<Self>, stream: TcpStream, key: &ControlKey) -> io::Result<()> {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(CONTROL_TIMEOUT))?;
         stream.set_write_timeout(Some(CONTROL_TIMEOUT))?;
@@ -164,17 +164,17 @@ impl ControlHandler {
         }
     }
 
-    pub fn on_serving(&self) {
+    pub(super) fn on_serving(&self) {
         self.opened.get_or_init(|| Ok(None));
     }
 
-    pub fn on_slow_start(&self) {
+    pub(super) fn on_slow_start(&self) {
         self.opened.get_or_init(|| Err("it must first load the data from its disk or its peers".into()));
     }
 
     /// Starts the server once a switch has passed the point of no return without this server being told: the coordinator crashed, or this
     /// server hung or restarted.
-    pub fn watch_for_completion(&self, new: &NewEnsemble) {
+    pub(super) fn watch_for_completion(&self, new: &NewEnsemble) {
         loop {
             thread::sleep(WATCH_INTERVAL);
             if self.store().is_none() {

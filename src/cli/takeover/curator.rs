@@ -28,7 +28,7 @@ fn tracked_membership(text: &str) -> Option<Members> {
 
 /// Adds the `new` servers to a getData response for `/zookeeper/config`, as observers with unused ids. The old servers stay in the list,
 /// so that the shadows can still be stopped. Returns `None` if the response needs no change.
-pub fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8>> {
+pub(super) fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8>> {
     let (header, body) = response.split_at_checked(HEADER_BYTES)?;
     let mut reader = JuteReader::new(body);
     let (text, stat) = (reader.utf8().ok()?, Stat::decode(&mut reader).ok()?);
@@ -45,7 +45,7 @@ pub fn with_new_servers(response: &[u8], new: &[Member]) -> Option<Vec<u8>> {
 }
 
 /// Returns a warning if clients may lose their sessions because they know only the old servers. `listed` is the old `/zookeeper/config`.
-pub fn warning(listed: &str, old: &Members, inspections: &[ShadowInspection]) -> Option<String> {
+pub(super) fn warning(listed: &str, old: &Members, inspections: &[ShadowInspection]) -> Option<String> {
     tracked_membership(listed)?;
     let relayed: BTreeSet<i64> = inspections.iter().flat_map(|inspection| inspection.relayed.iter().copied()).collect();
     let watching: Option<Vec<Vec<i64>>> = old.servers().iter().map(config_watchers).collect();

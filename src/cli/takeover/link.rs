@@ -59,7 +59,7 @@ impl From<ZkReadError> for ZkLeaderLinkEnd {
 }
 
 /// Replication state, shared with the threads that serve control requests and relay clients.
-pub struct ZkLeaderLink {
+pub(super) struct ZkLeaderLink {
     old: OldEnsemble,
     /// Id of this new server.
     server: u16,
@@ -83,7 +83,7 @@ struct ZkLeaderLinkState {
 
 impl ZkLeaderLink {
     /// A server that has already committed to serving starts as `handed_over`.
-    pub fn new(old: OldEnsemble, server: u16, handed_over: bool) -> ZkLeaderLink {
+    pub(super) fn new(old: OldEnsemble, server: u16, handed_over: bool) -> ZkLeaderLink {
         let inner = ZkLeaderLinkState {
             follower: ZkFollower::default(),
             socket: None,
@@ -105,7 +105,7 @@ impl ZkLeaderLink {
     }
 
     /// Follows the current leader of the old ensemble until [`ZkLeaderLink::stop`].
-    pub fn run(&self) {
+    pub(super) fn run(&self) {
         let mut voters: Vec<(&Member, DialBackoff)> = self.old.voters().map(|server| (server, DialBackoff::new(Instant::now()))).collect();
         loop {
             thread::sleep(DIAL_PAUSE);
@@ -206,24 +206,24 @@ impl ZkLeaderLink {
 
     // ---- Called from other threads
 
-    pub fn old(&self) -> &OldEnsemble {
+    pub(super) fn old(&self) -> &OldEnsemble {
         &self.old
     }
 
-    pub fn leader(&self) -> Option<u16> {
+    pub(super) fn leader(&self) -> Option<u16> {
         self.lock().leader
     }
 
-    pub fn is_following(&self) -> bool {
+    pub(super) fn is_following(&self) -> bool {
         self.lock().follower.phase() == ZkLinkPhase::Following
     }
 
     /// Runs `action`, which must be brief, because the connection waits for it.
-    pub fn with_follower<T>(&self, action: impl FnOnce(&mut ZkFollower) -> T) -> T {
+    pub(super) fn with_follower<T>(&self, action: impl FnOnce(&mut ZkFollower) -> T) -> T {
         action(&mut self.lock().follower)
     }
 
-    pub fn status(&self, cutover: CutoverState, client_port: u16) -> ShadowStatus {
+    pub(super) fn status(&self, cutover: CutoverState, client_port: u16) -> ShadowStatus {
         let inner = self.lock();
         let follower = &inner.follower;
         ShadowStatus {
@@ -269,12 +269,12 @@ impl ZkLeaderLink {
     }
 
     /// Returns the tree at the attempt's checkpoint.
-    pub fn reach_checkpoint(&self, attempt: i64) -> Result<ZkTreeLease, &'static str> {
+    pub(super) fn reach_checkpoint(&self, attempt: i64) -> Result<ZkTreeLease, &'static str> {
         self.send_marker(&ZkFollower::checkpoint_request(attempt), CHECKPOINT_TIMEOUT, |follower| follower.checkpoint_tree(attempt))
     }
 
     /// Waits until the marker has arrived. Fails if this server could not take over after it.
-    pub fn mark(&self, mark: TakeoverMarker, attempt: i64) -> Result<(), &'static str> {
+    pub(super) fn mark(&self, mark: TakeoverMarker, attempt: i64) -> Result<(), &'static str> {
         self.send_marker(&mark.request(attempt), self.tick() * MARKER_TICKS, |follower| {
             follower.check_log(attempt)?;
             let seen = if mark == TakeoverMarker::Proof { follower.proof() } else { follower.barrier().map(|barrier| barrier.attempt) };
@@ -283,7 +283,7 @@ impl ZkLeaderLink {
     }
 
     /// Hands over the state at this attempt's barrier. Following pauses until [`ZkLeaderLink::resume`].
-    pub fn hand_over(&self, attempt: i64) -> Result<ZkFollower, &'static str> {
+    pub(super) fn hand_over(&self, attempt: i64) -> Result<ZkFollower, &'static str> {
         let mut inner = self.lock();
         if inner.follower.barrier().is_none_or(|barrier| barrier.attempt != attempt) {
             return Err("the cutover barrier has not been received");
@@ -293,7 +293,7 @@ impl ZkLeaderLink {
     }
 
     /// Ends the current attempt, if any, and resumes following.
-    pub fn resume(&self) {
+    pub(super) fn resume(&self) {
         let mut inner = self.lock();
         inner.follower.end_attempt();
         inner.handed_over = false;
@@ -301,7 +301,7 @@ impl ZkLeaderLink {
     }
 
     /// Stops following for good, and frees the copy of the tree if it was not handed over.
-    pub fn stop(&self) {
+    pub(super) fn stop(&self) {
         let mut inner = self.lock();
         inner.stopped = true;
         let follower = std::mem::take(&mut inner.follower);
@@ -311,7 +311,7 @@ impl ZkLeaderLink {
 
     /// Returns the old servers' ids and client addresses. The leader comes first, because it keeps running until the barrier. There are
     /// none while the leader or the tree's ACLs are unknown.
-    pub fn client_addresses(&self) -> Vec<(u16, (String, u16))> {
+    pub(super) fn client_addresses(&self) -> Vec<(u16, (String, u16))> {
         if !self.is_following() {
             return Vec::new();
         }

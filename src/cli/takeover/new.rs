@@ -28,26 +28,26 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments that identify the new servers.
 #[derive(Args, Debug)]
-pub struct NewEnsembleArgs {
+pub(super) struct NewEnsembleArgs {
     /// Configuration file of any new server; it must list all of them.
     config: PathBuf,
 }
 
 impl NewEnsembleArgs {
-    pub fn load(&self) -> Result<NewEnsemble, TakeoverFailure> {
+    pub(super) fn load(&self) -> Result<NewEnsemble, TakeoverFailure> {
         let (loaded, ensemble) = load(&ConfigSources { file: Some(self.config.clone()), ..ConfigSources::default() })?;
         NewEnsemble::of(&loaded.config, &ensemble)
     }
 }
 
 /// Membership and control key of the new ensemble.
-pub struct NewEnsemble {
+pub(super) struct NewEnsemble {
     pub members: Members,
     pub key: ControlKey,
 }
 
 /// The responses to a request that was sent to all servers in parallel.
-pub struct Responses<T> {
+pub(super) struct Responses<T> {
     /// By server id.
     pub received: BTreeMap<u16, Result<T, String>>,
     pending: Receiver<(u16, Result<T, String>)>,
@@ -55,7 +55,7 @@ pub struct Responses<T> {
 
 impl<T> Responses<T> {
     /// Receives until the responses are `enough`, or every request has ended. Returns whether they are enough.
-    pub fn wait_until(&mut self, enough: impl Fn(&Responses<T>) -> bool) -> bool {
+    pub(super) fn wait_until(&mut self, enough: impl Fn(&Responses<T>) -> bool) -> bool {
         while !enough(self) {
             let Ok((id, response)) = self.pending.recv() else { return false };
             self.received.insert(id, response);
@@ -64,28 +64,28 @@ impl<T> Responses<T> {
     }
 
     /// Receives the remaining responses for at most `grace`.
-    pub fn wait_for_rest(&mut self, grace: Duration) {
+    pub(super) fn wait_for_rest(&mut self, grace: Duration) {
         let deadline = Instant::now() + grace;
         while let Ok((id, response)) = self.pending.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             self.received.insert(id, response);
         }
     }
 
-    pub fn success(&self, server: &Member) -> Option<&T> {
+    pub(super) fn success(&self, server: &Member) -> Option<&T> {
         self.received.get(&server.id)?.as_ref().ok()
     }
 }
 
 impl Responses<Option<u128>> {
     /// Describes the failures so far.
-    pub fn failures(&self, new: &NewEnsemble) -> Vec<String> {
+    pub(super) fn failures(&self, new: &NewEnsemble) -> Vec<String> {
         let failure = |server: &Member| Some(format!("new {}: {}", server_name(server), self.received.get(&server.id)?.as_ref().err()?));
         new.members.servers().iter().filter_map(failure).collect()
     }
 }
 
 impl NewEnsemble {
-    pub fn of(config: &Config, ensemble: &EnsembleConfig) -> Result<NewEnsemble, TakeoverFailure> {
+    pub(super) fn of(config: &Config, ensemble: &EnsembleConfig) -> Result<NewEnsemble, TakeoverFailure> {
         let key = ControlKey::of(config).map_err(|text| (Exit::Usage, text))?;
         let (own, port) = (ensemble.own().id, config.client.port);
         Ok(NewEnsemble { members: ensemble.members().with_client_port(own, port), key })
@@ -111,7 +111,7 @@ impl NewEnsemble {
     }
 
     /// Returns every server's response, in the order of the membership.
-    pub fn query_all<T: DeserializeOwned + Send + 'static>(
+    pub(super) fn query_all<T: DeserializeOwned + Send + 'static>(
         &self,
         request: ControlRequest,
         timeout: Duration,
@@ -121,17 +121,17 @@ impl NewEnsemble {
         self.members.servers().iter().zip(responses.received.into_values()).collect()
     }
 
-    pub fn survey(&self) -> Vec<SurveyedShadow<'_>> {
+    pub(super) fn survey(&self) -> Vec<SurveyedShadow<'_>> {
         let responses = self.query_all::<ShadowStatus>(ControlRequest::Status, CONTROL_TIMEOUT);
         responses.into_iter().map(|(member, status)| SurveyedShadow { member, status }).collect()
     }
 
-    pub fn send_step(&self, request: ControlRequest, timeout: Duration) -> Responses<Option<u128>> {
+    pub(super) fn send_step(&self, request: ControlRequest, timeout: Duration) -> Responses<Option<u128>> {
         self.broadcast(request, timeout, |response: StepResponse| response)
     }
 
     /// Waits until a majority has succeeded with the same result, and returns it. Returns `None` as soon as a majority has failed.
-    pub fn wait_for_majority(&self, responses: &mut Responses<Option<u128>>) -> Option<Option<u128>> {
+    pub(super) fn wait_for_majority(&self, responses: &mut Responses<Option<u128>>) -> Option<Option<u128>> {
         let agreed = |so_far: &Responses<Option<u128>>| {
             so_far.received.values().flatten().copied().find(|result| self.is_majority(|server| so_far.success(server) == Some(result)))
         };
@@ -151,19 +151,19 @@ impl NewEnsemble {
     // ---- Outcome of a switch
 
     /// Returns the known client addresses of the new servers.
-    pub fn client_addresses(&self, found: &[SurveyedShadow<'_>]) -> Vec<String> {
+    pub(super) fn client_addresses(&self, found: &[SurveyedShadow<'_>]) -> Vec<String> {
         let port = |found: &SurveyedShadow<'_>| found.status.as_ref().map_or(found.member.client_port, |status| Some(status.client_port));
         found.iter().filter_map(|found| Some(format!("{}:{}", bracketed(&found.member.host), port(found)?))).collect()
     }
 
     /// Returns the status of the new servers that run `falconer serve` or have left the shadow mode.
-    pub fn started_servers(&self, found: &[SurveyedShadow<'_>]) -> Vec<ServerStatus> {
+    pub(super) fn started_servers(&self, found: &[SurveyedShadow<'_>]) -> Vec<ServerStatus> {
         if found.iter().all(|found| found.status.is_ok()) { Vec::new() } else { falconer_servers(&self.client_addresses(found)) }
     }
 
     /// Returns a message for the user if the switch has already completed. A running server does not prove that, because an operator
     /// can start one at any time.
-    pub fn done(&self, found: &[SurveyedShadow<'_>]) -> Option<String> {
+    pub(super) fn done(&self, found: &[SurveyedShadow<'_>]) -> Option<String> {
         let started = self.started_servers(found);
         // The new servers may be electing a leader. Only a seal or a leader gives a server data.
         let has_data = |server: &Member| started.iter().any(|status| status.id == server.id && status.zxid > Zxid::ZERO);
@@ -177,7 +177,7 @@ impl NewEnsemble {
     }
 
     /// Determines from the voters' cutover states which ensemble may serve.
-    pub fn serving_ensemble(&self, found: &[SurveyedShadow<'_>]) -> ServingEnsemble {
+    pub(super) fn serving_ensemble(&self, found: &[SurveyedShadow<'_>]) -> ServingEnsemble {
         self.decide(|server| cutover_of(found, server))
     }
 
@@ -186,7 +186,7 @@ impl NewEnsemble {
     }
 
     /// Aborts an attempt, unless a majority has already committed. The new servers then complete it by themselves.
-    pub fn end(&self, attempt: i64) -> ServingEnsemble {
+    pub(super) fn end(&self, attempt: i64) -> ServingEnsemble {
         let outcome = self.release(attempt, false);
         if outcome == ServingEnsemble::Old {
             // A minority may have committed before the others were released.
@@ -221,7 +221,7 @@ fn call<T: DeserializeOwned>(server: &Member, key: &ControlKey, request: Control
 }
 
 /// Returns true if a Falconer server is serving clients at any of these addresses.
-pub fn is_served(addresses: &[String]) -> bool {
+pub(super) fn is_served(addresses: &[String]) -> bool {
     falconer_servers(addresses).iter().any(|status| status.serving)
 }
 
@@ -231,7 +231,7 @@ fn falconer_servers(addresses: &[String]) -> Vec<ServerStatus> {
     found.servers.into_iter().filter_map(|seen| seen.status).filter(|status| status.id > 0 || status.now_ms > 0).collect()
 }
 
-pub fn status_command(addresses: &[String]) -> String {
+pub(super) fn status_command(addresses: &[String]) -> String {
     format!("`falconer status --server {}`", addresses.join(","))
 }
 

@@ -28,7 +28,7 @@ const NUMBERS: [&str; 10] = [
 ];
 
 /// Membership and settings of the old ensemble.
-pub struct OldEnsemble {
+pub(super) struct OldEnsemble {
     pub members: Members,
     /// The old ensemble's `tickTime`.
     pub tick_ms: u64,
@@ -37,7 +37,7 @@ pub struct OldEnsemble {
 
 impl OldEnsemble {
     /// Reads the zoo.cfg of any old server, and its dynamic configuration file if it has one.
-    pub fn read(file: &Path) -> Result<OldEnsemble, String> {
+    pub(super) fn read(file: &Path) -> Result<OldEnsemble, String> {
         let text = read(file).map_err(|error| format!("{error}; expected the zoo.cfg of one of the old servers"))?;
         let settings = OldZooCfg { name: file.display().to_string(), values: java_properties(&text) };
         NUMBERS.iter().try_for_each(|key| settings.number(key).map(drop))?;
@@ -47,7 +47,7 @@ impl OldEnsemble {
     }
 
     /// A server may list itself as `0.0.0.0`. Takes its address from the `/zookeeper/config` of the other servers, if one of them responds.
-    pub fn resolve_wildcards(&mut self) {
+    pub(super) fn resolve_wildcards(&mut self) {
         for server in self.members.clone().servers().iter().filter(|server| !server.has_wildcard_host()) {
             if undialable(&self.members).next().is_some()
                 && let Some(listed) = read_membership(server)
@@ -58,19 +58,19 @@ impl OldEnsemble {
     }
 
     /// Returns the voters that can be dialed.
-    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.servers().iter().filter(|server| !server.observer && undialable(&self.members).all(|other| other != *server))
     }
 }
 
 /// Returns the servers whose address is unknown. If all have a wildcard, they run on this machine.
-pub fn undialable(members: &Members) -> impl Iterator<Item = &Member> {
+pub(super) fn undialable(members: &Members) -> impl Iterator<Item = &Member> {
     let is_local = members.servers().iter().all(Member::has_wildcard_host);
     members.servers().iter().filter(move |server| server.has_wildcard_host() && !is_local)
 }
 
 /// Replaces each wildcard address in `members` with that server's address in `other`.
-pub fn with_addresses_from(members: &Members, other: &Members) -> Members {
+pub(super) fn with_addresses_from(members: &Members, other: &Members) -> Members {
     let resolve = |server: &Member| match other.get(server.id).filter(|_| server.has_wildcard_host()).cloned() {
         Some(Member { host, peer_port, election_port, others, .. }) => Member { host, peer_port, election_port, others, ..server.clone() },
         None => server.clone(),
@@ -89,44 +89,44 @@ fn read_membership(server: &Member) -> Option<Members> {
 }
 
 /// A parsed zoo.cfg. It may contain secrets.
-pub struct OldZooCfg {
+pub(super) struct OldZooCfg {
     name: String,
     values: BTreeMap<String, String>,
 }
 
 impl OldZooCfg {
     /// Returns a value that is not empty. The key may have the prefix `zookeeper.`, as in an option copied from the JVM's command line.
-    pub fn text(&self, key: &str) -> Option<&str> {
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
         let value = self.values.get(key).or_else(|| self.values.get(&format!("zookeeper.{key}")))?;
         Some(value.trim()).filter(|value| !value.is_empty())
     }
 
     /// Returns the entries of a comma-separated value.
-    pub fn list(&self, key: &str) -> Vec<String> {
+    pub(super) fn list(&self, key: &str) -> Vec<String> {
         self.text(key).into_iter().flat_map(|value| value.split(',')).map(|entry| entry.trim().to_owned()).collect()
     }
 
     /// Returns the values of `key` and of every `key.N`.
-    pub fn numbered<'c>(&'c self, key: &'c str) -> impl Iterator<Item = &'c str> {
+    pub(super) fn numbered<'c>(&'c self, key: &'c str) -> impl Iterator<Item = &'c str> {
         let matches = move |name: &str| name.strip_prefix("zookeeper.").unwrap_or(name).split('.').next() == Some(key);
         self.values.iter().filter(move |(name, value)| matches(name) && !value.is_empty()).map(|(_, value)| value.trim())
     }
 
-    pub fn number_or(&self, key: &str, default: u64) -> u64 {
+    pub(super) fn number_or(&self, key: &str, default: u64) -> u64 {
         assert!(NUMBERS.contains(&key), "{key} is validated when the file is read");
         self.number(key).ok().flatten().unwrap_or(default)
     }
 
-    pub fn skips_acl(&self) -> bool {
+    pub(super) fn skips_acl(&self) -> bool {
         self.text("skipACL") == Some("yes")
     }
 
-    pub fn has_digest_auth(&self) -> bool {
+    pub(super) fn has_digest_auth(&self) -> bool {
         self.text("DigestAuthenticationProvider.enabled").is_none_or(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Returns the schemes of which clients need one. Keys with a prefix do not count, because ZooKeeper ignores them in a zoo.cfg.
-    pub fn required_schemes(&self) -> Vec<String> {
+    pub(super) fn required_schemes(&self) -> Vec<String> {
         let is_enforced = |key| self.values.contains_key(key) && self.is_on(key);
         match () {
             () if is_enforced("sessionRequireClientSASLAuth") => vec!["sasl".into()],
@@ -142,7 +142,7 @@ impl OldZooCfg {
         number.map(Some).map_err(|_| format!("{}: {key} is not a number", self.name))
     }
 
-    pub fn is_on(&self, key: &str) -> bool {
+    pub(super) fn is_on(&self, key: &str) -> bool {
         self.text(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 

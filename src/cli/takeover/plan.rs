@@ -16,7 +16,7 @@ use std::time::Duration;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The servers involved in a switch.
-pub struct SwitchPlan {
+pub(super) struct SwitchPlan {
     pub old: Members,
     /// The old ensemble's `tickTime`.
     pub tick: Duration,
@@ -27,7 +27,7 @@ pub struct SwitchPlan {
 }
 
 /// Plans a switch, or returns all the problems that prevent it.
-pub fn plan(new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
+pub(super) fn plan(new: &NewEnsemble) -> Result<SwitchPlan, Vec<String>> {
     let found = new.survey();
     if let Some(done) = new.done(&found) {
         return Err(vec![done]);
@@ -87,7 +87,7 @@ fn membership_problems(old: &Members, seen: &ShadowStatus) -> Vec<String> {
     problems
 }
 
-pub fn unknown_address(server: &Member) -> String {
+pub(super) fn unknown_address(server: &Member) -> String {
     let Member { id, host, .. } = server;
     format!("the old zoo.cfg lists server {id} as {host}: replace that with the server's address in the copy, and restart the shadows")
 }

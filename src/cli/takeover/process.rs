@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeouts of the attempts to connect. A port that is closing can drop a SYN, which the kernel would resend only after a second.
 const CONNECT_TIMEOUTS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// How long an idle connection counts as evidence that the server is running.
@@ -23,7 +23,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 
 /// Result of probing a remote server's ports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProbedState {
+pub(super) enum ProbedState {
     /// All ports refuse connections.
     Gone,
     /// No response: the machine is down or unreachable from here.
@@ -32,7 +32,7 @@ pub enum ProbedState {
 }
 
 /// Probes all servers in parallel.
-pub fn probe_all(servers: &[Member]) -> Vec<(&Member, ProbedState)> {
+pub(super) fn probe_all(servers: &[Member]) -> Vec<(&Member, ProbedState)> {
     thread::scope(|scope| {
         let probes: Vec<_> = servers.iter().map(|server| scope.spawn(move || (server, PortWatcher::new(server).poll()))).collect();
         probes.into_iter().map(|probe| probe.join().expect("the probe thread does not panic")).collect()
@@ -40,17 +40,17 @@ pub fn probe_all(servers: &[Member]) -> Vec<(&Member, ProbedState)> {
 }
 
 /// Probes a server repeatedly without flooding it. It holds an idle connection, which closes as soon as the process exits.
-pub struct PortWatcher<'m> {
+pub(super) struct PortWatcher<'m> {
     server: &'m Member,
     idle: Option<(TcpStream, Instant)>,
 }
 
 impl PortWatcher<'_> {
-    pub fn new(server: &Member) -> PortWatcher<'_> {
+    pub(super) fn new(server: &Member) -> PortWatcher<'_> {
         PortWatcher { server, idle: None }
     }
 
-    pub fn poll(&mut self) -> ProbedState {
+    pub(super) fn poll(&mut self) -> ProbedState {
         let is_open = |stream: &TcpStream| stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if self.idle.as_ref().is_some_and(|(stream, since)| since.elapsed() < IDLE_MAX && is_open(stream)) {
             return ProbedState::Running;
@@ -84,7 +84,7 @@ fn connect(host: &str, port: u16) -> Result<TcpStream, ProbedState> {
 // ---- Operator commands
 
 /// A shell command with the server's `HOST` and `ID` in its environment.
-pub struct OperatorCommand {
+pub(super) struct OperatorCommand {
     text: String,
     child: Option<Child>,
     /// True if the command has its own process group.
@@ -97,7 +97,7 @@ pub struct OperatorCommand {
 }
 
 impl OperatorCommand {
-    pub fn spawn(text: &str, server: &Member, timeout: Duration) -> OperatorCommand {
+    pub(super) fn spawn(text: &str, server: &Member, timeout: Duration) -> OperatorCommand {
         let output = tempfile::tempfile().ok();
         let stream = || output.as_ref().and_then(|file| file.try_clone().ok()).map_or_else(Stdio::null, Stdio::from);
         let mut shell = Command::new("sh");
@@ -114,7 +114,7 @@ impl OperatorCommand {
     }
 
     /// Returns the outcome if the command has ended. Kills a command that has exceeded its timeout.
-    pub fn poll(&mut self) -> Option<&Result<(), String>> {
+    pub(super) fn poll(&mut self) -> Option<&Result<(), String>> {
         if let (None, Some(child), text) = (&self.outcome, &mut self.child, &self.text) {
             self.outcome = match child.try_wait() {
                 Ok(Some(status)) if status.success() => Some(Ok(())),
@@ -132,7 +132,7 @@ impl OperatorCommand {
     }
 
     /// Waits for the command, and returns its output and its outcome.
-    pub fn wait(mut self) -> (String, Result<(), String>) {
+    pub(super) fn wait(mut self) -> (String, Result<(), String>) {
         while self.poll().is_none() {
             thread::sleep(POLL_INTERVAL);
         }

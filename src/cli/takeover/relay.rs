@@ -34,7 +34,7 @@ const WRITE_BYTES: usize = 16 << 10;
 /// The four-letter commands that reveal no paths or sessions.
 const PUBLIC_COMMANDS: [&[u8; 4]; 4] = [b"isro", b"mntr", b"ruok", b"srvr"];
 
-pub struct Relay {
+pub(super) struct Relay {
     config: Config,
     /// The new servers, with the client addresses that are known.
     servers: Vec<Member>,
@@ -53,7 +53,7 @@ struct RelayedClients {
 type ConfigReads = Arc<Mutex<HashSet<i32>>>;
 
 impl Relay {
-    pub fn new(config: &Config, members: &Members, link: Arc<ZkLeaderLink>) -> Relay {
+    pub(super) fn new(config: &Config, members: &Members, link: Arc<ZkLeaderLink>) -> Relay {
         let mut servers = members.servers().to_vec();
         if let Some(own) = servers.iter_mut().find(|server| server.id == config.server.id && server.client_address.is_none()) {
             own.client_address = Some(config.client.address.to_string());
@@ -66,19 +66,19 @@ impl Relay {
     }
 
     /// Explains why the client port stays closed until the switch, if it does.
-    pub fn disabled_because(&self) -> Option<String> {
+    pub(super) fn disabled_because(&self) -> Option<String> {
         let unmet = settings::unmet_by_proxy(self.link.old(), &self.config).join(", and ");
         (!unmet.is_empty()).then(|| format!("the new servers do not proxy clients before the switch, because {unmet}"))
     }
 
     /// Returns the sessions that are proxied to the old leader. They stay connected until the old ensemble has stopped serving.
-    pub fn sessions_on_leader(&self) -> HashSet<i64> {
+    pub(super) fn sessions_on_leader(&self) -> HashSet<i64> {
         let leader = self.link.leader();
         self.clients().sessions.values().flatten().filter(|(_, server)| Some(*server) == leader).map(|(session, _)| *session).collect()
     }
 
     /// Proxies clients until the runtime shuts down.
-    pub async fn start(self: Arc<Self>) -> io::Result<()> {
+    pub(super) async fn start(self: Arc<Self>) -> io::Result<()> {
         if let Some(reason) = self.disabled_because() {
             tracing::warn!("{reason}");
             return Ok(());
@@ -222,7 +222,7 @@ impl Relay {
 }
 
 /// Waits for a connection, and retries after errors.
-pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => return (stream, SocketAddr::new(from.ip().to_canonical(), from.port())),

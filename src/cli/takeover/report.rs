@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Maximum time to wait for the last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub struct SwitchReport {
+pub(super) struct SwitchReport {
     begin: Instant,
     lines: Sender<String>,
     /// Disconnects when the writer thread exits.
@@ -19,7 +19,7 @@ pub struct SwitchReport {
 
 impl SwitchReport {
     /// Starts the thread that writes to standard output.
-    pub fn begin() -> SwitchReport {
+    pub(super) fn begin() -> SwitchReport {
         let (lines, to_write) = mpsc::channel::<String>();
         let (alive, writes) = mpsc::channel::<()>();
         thread::spawn(move || {
@@ -30,13 +30,13 @@ impl SwitchReport {
         SwitchReport { begin: Instant::now(), lines, writes }
     }
 
-    pub fn progress(&self, what: &str) {
+    pub(super) fn progress(&self, what: &str) {
         let line = format!("{:7.3} s  {}\n", self.begin.elapsed().as_secs_f64(), Escaped(what));
         self.lines.send(line).expect("the writer thread outlives the sender");
     }
 
     /// Waits briefly for the remaining lines to be written.
-    pub fn end(self) {
+    pub(super) fn end(self) {
         drop(self.lines);
         let _ = self.writes.recv_timeout(FLUSH_TIMEOUT);
     }

@@ -17,7 +17,7 @@ const REQUEST_OVERHEAD_BYTES: usize = 20;
 const NODE_BYTES_MIN: usize = 48;
 
 /// Returns one warning for each kind of problem. Each names a node that has it, and the remedy.
-pub fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
+pub(super) fn problems(tree: &ZkTree, new: &Config) -> Vec<String> {
     let (mut first_ttl, mut first_unused_container, mut largest, mut tree_bytes) = (None, None, (0, ""), 0);
     let (mut acls, mut ephemerals) = (BTreeMap::new(), BTreeMap::<i64, usize>::new());
     for (path, node) in tree.nodes() {

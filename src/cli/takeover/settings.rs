@@ -15,7 +15,7 @@ const COMMANDS: [&str; 17] = [
 
 /// What clients would notice after the switch. Each text names its remedy.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Findings {
+pub(super) struct Findings {
     /// Changes that can break clients or expose data. They stop a switch unless the operator accepts them.
     pub warnings: Vec<String>,
     /// Changes that do not stop a switch.
@@ -24,7 +24,7 @@ pub struct Findings {
 
 impl Findings {
     /// Adds the findings of another server, without duplicates.
-    pub fn merge(&mut self, other: &Findings) {
+    pub(super) fn merge(&mut self, other: &Findings) {
         for (own, others) in [(&mut self.warnings, &other.warnings), (&mut self.notes, &other.notes)] {
             let missing: Vec<String> = others.iter().filter(|text| !own.contains(text)).cloned().collect();
             own.extend(missing);
@@ -33,13 +33,13 @@ impl Findings {
 }
 
 /// Tells the operator to change a setting, by its names in a zoo.cfg and in TOML.
-pub fn remedy(key: &str, value: impl Display) -> String {
+pub(super) fn remedy(key: &str, value: impl Display) -> String {
     let toml = SETTINGS.iter().find(|setting| setting.zoo == key).map_or(String::new(), |setting| format!(" ({})", setting.key));
     format!("set {key}={value}{toml} on every new server")
 }
 
 /// Returns whether clients of a server with this configuration can have identities of the ACL scheme.
-pub fn supports_scheme(config: &Config, scheme: &str) -> bool {
+pub(super) fn supports_scheme(config: &Config, scheme: &str) -> bool {
     match scheme {
         "world" | "ip" | "super" => true,
         "digest" => config.digest_auth.enabled,
@@ -50,7 +50,7 @@ pub fn supports_scheme(config: &Config, scheme: &str) -> bool {
 }
 
 /// Lists the demands of the `new` configuration that a plaintext proxy to the old servers cannot meet.
-pub fn unmet_by_proxy(old: &OldEnsemble, new: &Config) -> Vec<String> {
+pub(super) fn unmet_by_proxy(old: &OldEnsemble, new: &Config) -> Vec<String> {
     let (old, required) = (&old.settings, &new.auth.required);
     let enforced = old.required_schemes();
     let is_enforced = required.is_empty() || !enforced.is_empty() && enforced.iter().all(|scheme| required.contains(scheme));
@@ -65,7 +65,7 @@ pub fn unmet_by_proxy(old: &OldEnsemble, new: &Config) -> Vec<String> {
     demands.into_iter().filter_map(|(is_unmet, demand)| is_unmet.then_some(demand)).collect()
 }
 
-pub fn compare(old: &OldEnsemble, new: &Config) -> Findings {
+pub(super) fn compare(old: &OldEnsemble, new: &Config) -> Findings {
     let mut comparison = Comparison { old: &old.settings, new, findings: Findings::default() };
     comparison.features();
     comparison.limits(old.tick_ms);

@@ -31,7 +31,7 @@ const FREE_DELAY: Duration = Duration::from_secs(2);
 ///
 /// Keeps a copy of the data in memory and proxies clients to the old servers. Can be stopped at any time.
 #[derive(Args, Debug)]
-pub struct ShadowArgs {
+pub(super) struct ShadowArgs {
     /// Configuration file that this server will use after the switch.
     config: PathBuf,
     /// The zoo.cfg of one of the old servers.
@@ -41,7 +41,7 @@ pub struct ShadowArgs {
 
 impl ShadowArgs {
     /// Shadows the old ensemble until the switch, and then serves until the process is told to stop.
-    pub fn run(&self) -> Result<Exit, TakeoverFailure> {
+    pub(super) fn run(&self) -> Result<Exit, TakeoverFailure> {
         let (loaded, ensemble) = load(&self.sources())?;
         let config = loaded.config;
         let new = NewEnsemble::of(&config, &ensemble)?;

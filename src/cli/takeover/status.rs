@@ -13,12 +13,12 @@ use std::fmt::Write;
 const BEHIND_MAX: u64 = 1000;
 
 /// What to do about a new server that is not running. Only its data directory shows how far a switch has come.
-pub const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any `falconer serve`: it resumes an interrupted \
+pub(super) const RESTART_ADVICE: &str = "Start `falconer takeover shadow` there, in place of any `falconer serve`: it resumes an interrupted \
                                   switch, or reports whether the switch has completed";
 
 /// Status reported by a shadow server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ShadowStatus {
+pub(super) struct ShadowStatus {
     pub cutover: CutoverState,
     pub phase: ZkLinkPhase,
     /// The old server that it follows or last followed.
@@ -50,7 +50,7 @@ pub struct ShadowStatus {
 
 /// The result of a shadow server's checks of its configuration and data.
 #[derive(Serialize, Deserialize)]
-pub struct ShadowInspection {
+pub(super) struct ShadowInspection {
     pub findings: Findings,
     /// Number of sessions in the old ensemble.
     pub sessions: usize,
@@ -102,13 +102,13 @@ impl ShadowStatus {
 }
 
 /// A new server and its status, or the reason why it did not respond.
-pub struct SurveyedShadow<'m> {
+pub(super) struct SurveyedShadow<'m> {
     pub member: &'m Member,
     pub status: Result<ShadowStatus, String>,
 }
 
 /// Lists the problems that prevent a switch, one sentence each.
-pub fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
+pub(super) fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
     let mut obstacles: Vec<String> = found
         .iter()
         .filter_map(|SurveyedShadow { member, status }| {
@@ -132,7 +132,7 @@ pub fn obstacles(found: &[SurveyedShadow<'_>]) -> Vec<String> {
 }
 
 /// Formats the status table.
-pub fn table(found: &[SurveyedShadow<'_>]) -> String {
+pub(super) fn table(found: &[SurveyedShadow<'_>]) -> String {
     let mut out = String::new();
     let known = found.iter().filter_map(|found| found.status.as_ref().ok());
     if let Some(best) = known.filter(|status| status.phase == ZkLinkPhase::Following).max_by_key(|status| status.epoch) {
@@ -148,7 +148,7 @@ pub fn table(found: &[SurveyedShadow<'_>]) -> String {
 }
 
 /// Lists the servers that are still shadowing although the switch has completed.
-pub fn still_shadowing(found: &[SurveyedShadow<'_>]) -> Vec<String> {
+pub(super) fn still_shadowing(found: &[SurveyedShadow<'_>]) -> Vec<String> {
     let left = found.iter().filter(|found| found.status.is_ok()).map(|found| server_name(found.member));
     left.map(|name| format!("{name} is still following the old ensemble: stop its shadow process and run `falconer serve` there")).collect()
 }

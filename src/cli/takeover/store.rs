@@ -20,9 +20,9 @@ use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::Batch;
 use std::error::Error;
 
-pub type StoreResult<T> = Result<T, Box<dyn Error>>;
+pub(super) type StoreResult<T> = Result<T, Box<dyn Error>>;
 
-pub struct ShadowStore {
+pub(super) struct ShadowStore {
     disk: FileDisk,
     server: u16,
     /// The attempt that the directory's files belong to, if it has any.
@@ -46,7 +46,7 @@ struct Checkpoint {
 
 impl ShadowStore {
     /// Opens and locks the directory. It must be empty, or hold the files of a switch that this server has not served from.
-    pub fn open(config: &Config) -> StoreResult<ShadowStore> {
+    pub(super) fn open(config: &Config) -> StoreResult<ShadowStore> {
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir)?;
         let attempt = read_marker(&disk)?;
         if attempt.is_some() {
@@ -69,17 +69,17 @@ impl ShadowStore {
         Ok(store)
     }
 
-    pub fn attempt(&self) -> Option<i64> {
+    pub(super) fn attempt(&self) -> Option<i64> {
         self.attempt
     }
 
     /// Returns the attempt that this server has committed to.
-    pub fn sealed_attempt(&self) -> Option<i64> {
+    pub(super) fn sealed_attempt(&self) -> Option<i64> {
         self.attempt.filter(|_| self.is_sealed)
     }
 
     /// Removes the files of an attempt, and preallocates the log for the next one.
-    pub fn reset(&mut self) -> StoreResult<()> {
+    pub(super) fn reset(&mut self) -> StoreResult<()> {
         self.clear()?;
         // Fails if the directory has files of another program, which must not get the marker.
         prepare(&self.disk)?;
@@ -95,7 +95,7 @@ impl ShadowStore {
     }
 
     /// Writes and loads the tree at the attempt's checkpoint. Returns the chain hash, which covers the whole tree.
-    pub fn write_checkpoint(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
+    pub(super) fn write_checkpoint(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
         let lease = link.reach_checkpoint(attempt)?;
         lease.check_nodes()?;
         if self.attempt.is_some() {
@@ -120,7 +120,7 @@ impl ShadowStore {
     }
 
     /// Appends the batches that have filled up. Returns false once there can be no more.
-    pub fn extend_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> bool {
+    pub(super) fn extend_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> bool {
         let Ok(batches) = link.with_follower(|follower| follower.take_batches(attempt)) else { return false };
         let appended = self.checkpoint(attempt).and_then(|(disk, checkpoint)| checkpoint.append(disk, batches));
         if let Err(error) = &appended {
@@ -131,7 +131,7 @@ impl ShadowStore {
     }
 
     /// Appends everything up to the barrier, unless that is done. Returns the chain hash, which covers the tree and the log.
-    pub fn finish_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
+    pub(super) fn finish_log(&mut self, attempt: i64, link: &ZkLeaderLink) -> StoreResult<u128> {
         let (disk, checkpoint) = self.checkpoint(attempt)?;
         if checkpoint.finished.is_none() {
             // After a failure the link has no checkpoint, so a second call fails too.
@@ -141,7 +141,7 @@ impl ShadowStore {
     }
 
     /// Makes the directory valid, provided its history has the `chain` hash of the other servers.
-    pub fn seal(&mut self, attempt: i64, chain: u128) -> StoreResult<()> {
+    pub(super) fn seal(&mut self, attempt: i64, chain: u128) -> StoreResult<()> {
         let (disk, checkpoint) = self.checkpoint(attempt)?;
         if checkpoint.finished.is_none() || checkpoint.log.tail().chain != chain {
             return Err("its data differs from that of the other new servers".into());
@@ -155,7 +155,7 @@ impl ShadowStore {
 
     /// Returns the sealed directory with its loaded tree, and the follower to free once clients are served. Returns `None` if the server
     /// must start from its files, or, without a seal, must fetch the data from its peers.
-    pub fn into_prepared(mut self) -> StoreResult<Option<(PreparedData, Option<ZkFollower>)>> {
+    pub(super) fn into_prepared(mut self) -> StoreResult<Option<(PreparedData, Option<ZkFollower>)>> {
         if !self.is_sealed {
             self.clear()?;
         }

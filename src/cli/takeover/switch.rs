@@ -28,7 +28,7 @@ const MINORITY_GRACE: Duration = Duration::from_secs(2);
 
 /// Stop the old servers in an order that loses no writes, then start serving from the new ones.
 #[derive(Args, Debug)]
-pub struct SwitchArgs {
+pub(super) struct SwitchArgs {
     #[command(flatten)]
     new: NewEnsembleArgs,
     /// Shell command that stops an old server, keeps it from restarting and waits for it to exit, such as `ssh $HOST sudo systemctl ...`.
@@ -47,7 +47,7 @@ pub struct SwitchArgs {
 }
 
 impl SwitchArgs {
-    pub fn run(&self) -> Result<Exit, TakeoverFailure> {
+    pub(super) fn run(&self) -> Result<Exit, TakeoverFailure> {
         let new = self.new.load()?;
         let plan = plan(&new).map_err(|problems| not_started(&problems))?;
         if !plan.findings.warnings.is_empty() && !self.accept_doubts {

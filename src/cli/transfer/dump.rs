@@ -35,7 +35,7 @@ struct EntryJson {
     next_sequence: Option<u32>,
 }
 
-pub fn to_json(entry: &SubtreeEntry) -> String {
+pub(crate) fn to_json(entry: &SubtreeEntry) -> String {
     let (data, data_base64) = match NodeDataJson::of(entry.data.as_deref()) {
         NodeDataJson::Text(text) => (text.map(Into::into), None),
         NodeDataJson::Binary(text) => (None, Some(text)),
@@ -53,7 +53,7 @@ pub fn to_json(entry: &SubtreeEntry) -> String {
 }
 
 /// Parses a dump. Accepts any white space between the objects, and the encodings that editors and shells on Windows produce.
-pub fn parse(bytes: &[u8]) -> Result<Vec<SubtreeEntry>, String> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<SubtreeEntry>, String> {
     let text = decode(bytes)?;
     // Some Windows tools end a text file with Ctrl-Z.
     let text = text.trim_start_matches('\u{feff}').trim_end_matches('\u{1a}');
@@ -121,13 +121,13 @@ fn implied_counters(entries: &[SubtreeEntry]) -> Vec<u32> {
     paths().map(|path| counters.get(path).copied().unwrap_or(0)).collect()
 }
 
-pub fn omit_implied_counters(entries: &mut [SubtreeEntry]) {
+pub(crate) fn omit_implied_counters(entries: &mut [SubtreeEntry]) {
     for (implied, entry) in implied_counters(entries).into_iter().zip(entries) {
         entry.next_sequence.take_if(|counter| *counter == implied);
     }
 }
 
-pub fn fill_implied_counters(entries: &mut [SubtreeEntry]) {
+pub(crate) fn fill_implied_counters(entries: &mut [SubtreeEntry]) {
     for (implied, entry) in implied_counters(entries).into_iter().zip(entries) {
         entry.next_sequence.get_or_insert(implied);
     }

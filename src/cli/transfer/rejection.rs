@@ -5,7 +5,7 @@ use falconer_wire::code::Code;
 use falconer_wire::request::{Request, opcode};
 
 /// The operation that the server rejected.
-pub struct RejectedChange {
+pub(crate) struct RejectedChange {
     /// `None` for the advance of a counter.
     opcode: Option<i32>,
     pub code: Code,
@@ -13,20 +13,20 @@ pub struct RejectedChange {
 }
 
 impl RejectedChange {
-    pub fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
+    pub(crate) fn of(request: &Request<'_>, code: Code, path: &str) -> RejectedChange {
         RejectedChange { opcode: Some(request.opcode()), code, path: path.into() }
     }
 
-    pub fn of_counter(code: Code, path: String) -> RejectedChange {
+    pub(crate) fn of_counter(code: Code, path: String) -> RejectedChange {
         RejectedChange { opcode: None, code, path }
     }
 
     /// Returns true if another client changed the node after the changes were planned.
-    pub fn is_overtaken(&self) -> bool {
+    pub(crate) fn is_overtaken(&self) -> bool {
         matches!(self.code, Code::BAD_VERSION | Code::NO_NODE | Code::NODE_EXISTS | Code::NOT_EMPTY)
     }
 
-    pub fn error(&self) -> CliError {
+    pub(crate) fn error(&self) -> CliError {
         let RejectedChange { code, path, .. } = self;
         match self.opcode {
             Some(opcode) => CliError::refused(opcode, *code, path),

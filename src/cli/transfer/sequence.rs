@@ -18,9 +18,9 @@ use falconer_wire::request::{CreateRequest, OPEN_ACL, Request};
 use std::collections::{HashMap, VecDeque};
 
 /// Name of the child that is created and deleted.
-pub const SCRATCH_NAME: &str = "falconer-seq";
+pub(crate) const SCRATCH_NAME: &str = "falconer-seq";
 /// Largest advance of one counter without `--large-counters`.
-pub const STEPS_MAX: u32 = 10_000_000;
+pub(crate) const STEPS_MAX: u32 = 10_000_000;
 /// Limits of one transaction. They keep the delay for other clients' writes at a few milliseconds.
 const TXN_STEPS_MAX: u32 = 2000;
 const TXN_BYTES_MAX: usize = 512 << 10;
@@ -29,31 +29,31 @@ const SUFFIX_DIGITS: usize = 10;
 const STEP_BYTES: usize = 65;
 
 /// Returns the suffix of a node's next sequential child. `cversion` counts both creations and deletions of children.
-pub fn counter(stat: &Stat) -> u32 {
+pub(crate) fn counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
 }
 
 /// Returns the number of `paths` directly under each parent.
-pub fn count_children<'p>(paths: impl Iterator<Item = &'p str>) -> HashMap<&'p str, u32> {
+pub(crate) fn count_children<'p>(paths: impl Iterator<Item = &'p str>) -> HashMap<&'p str, u32> {
     let mut counts = HashMap::new();
     paths.filter_map(parent).for_each(|parent| *counts.entry(parent).or_default() += 1);
     counts
 }
 
 /// Returns the number at the end of a name that looks like that of a sequential node.
-pub fn suffix(path: &str) -> Option<u32> {
+pub(crate) fn suffix(path: &str) -> Option<u32> {
     let digits = path.get(path.len().checked_sub(SUFFIX_DIGITS)?..)?;
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
-pub fn parent(path: &str) -> Option<&str> {
+pub(crate) fn parent(path: &str) -> Option<&str> {
     let (parent, _) = path.rsplit_once('/').filter(|_| path != ROOT)?;
     Some(if parent.is_empty() { ROOT } else { parent })
 }
 
 /// A planned increase of one counter.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CounterAdvance {
+pub(crate) struct CounterAdvance {
     /// Relative to the chroot.
     pub path: String,
     pub steps: u32,
@@ -63,29 +63,32 @@ pub struct CounterAdvance {
 
 impl CounterAdvance {
     /// Returns the advance from `current` to the counter of `wanted`. A counter never decreases, so that no number is issued twice.
-    pub fn toward(wanted: &SubtreeEntry, current: u32) -> Option<CounterAdvance> {
+    pub(crate) fn toward(wanted: &SubtreeEntry, current: u32) -> Option<CounterAdvance> {
         let steps = wanted.next_sequence?.checked_sub(current).filter(|steps| *steps > 0)?;
         Some(CounterAdvance { path: wanted.path.clone(), steps, may_expire: wanted.owner != NodeOwner::None })
     }
 
     /// Returns the full path of the scratch child.
-    pub fn scratch(&self, to: &ClientConnection) -> String {
+    pub(crate) fn scratch(&self, to: &ClientConnection) -> String {
         to.full_path(&child(&self.path, SCRATCH_NAME))
     }
 }
 
 /// Returns the requests that advance the counter of the parent of `scratch` by one.
-pub fn step(scratch: &str) -> [Request<'_>; 2] {
+pub(crate) fn step(scratch: &str) -> [Request<'_>; 2] {
     let create = CreateRequest { path: scratch.into(), data: None, acl: OPEN_ACL, mode: CreateMode::Persistent };
     [Request::Create(create), Request::Delete { path: scratch.into(), version: -1 }]
 }
 
-pub fn step_bytes(scratch: &str) -> usize {
+pub(crate) fn step_bytes(scratch: &str) -> usize {
     STEP_BYTES + 2 * scratch.len()
 }
 
 /// Commits one transaction from the front of `pending` and returns its number of steps. An advance that the server rejects is removed.
-pub fn advance_some(to: &mut ClientConnection, pending: &mut VecDeque<CounterAdvance>) -> Result<Result<u32, RejectedChange>, CliError> {
+pub(crate) fn advance_some(
+    to: &mut ClientConnection,
+    pending: &mut VecDeque<CounterAdvance>,
+) -> Result<Result<u32, RejectedChange>, CliError> {
     let (mut parts, mut steps, mut bytes) = (Vec::new(), 0, 0);
     for advance in pending.iter() {
         let scratch = advance.scratch(to);
@@ -114,7 +117,7 @@ pub fn advance_some(to: &mut ClientConnection, pending: &mut VecDeque<CounterAdv
 
 /// The option that decides about counters that take long to advance.
 #[derive(Args, Debug)]
-pub struct CounterOptions {
+pub(crate) struct CounterOptions {
     /// What to do with a sequence counter that is more than 10 million behind. Each step costs a create and a delete. Default: fail.
     #[arg(long, value_name = "ACTION")]
     large_counters: Option<LargeCounters>,
@@ -130,7 +133,7 @@ enum LargeCounters {
 
 impl CounterOptions {
     /// Returns whether to carry out `advance`.
-    pub fn allows(&self, advance: &CounterAdvance) -> Result<bool, CliError> {
+    pub(crate) fn allows(&self, advance: &CounterAdvance) -> Result<bool, CliError> {
         let CounterAdvance { path, steps, .. } = advance;
         match self.large_counters {
             _ if *steps <= STEPS_MAX => Ok(true),
@@ -147,7 +150,7 @@ impl CounterOptions {
     }
 
     /// Removes the advances that the user chose to skip.
-    pub fn filter(&self, advances: Vec<CounterAdvance>) -> Result<Vec<CounterAdvance>, CliError> {
+    pub(crate) fn filter(&self, advances: Vec<CounterAdvance>) -> Result<Vec<CounterAdvance>, CliError> {
         advances.into_iter().filter_map(|advance| self.allows(&advance).map(|allowed| allowed.then_some(advance)).transpose()).collect()
     }
 }

@@ -26,7 +26,7 @@ struct Trial<'p> {
 }
 
 /// Returns the first write of `plan` that the server would reject for its permissions, ACL, node type or size.
-pub fn check(plan: &ChangePlan, to: &mut ClientConnection) -> Result<Option<RejectedChange>, CliError> {
+pub(super) fn check(plan: &ChangePlan, to: &mut ClientConnection) -> Result<Option<RejectedChange>, CliError> {
     check_size(plan, to)?;
     let (stand_ins, scratches) = (stand_ins(plan, to), plan.advance.iter().map(|advance| advance.scratch(to)).collect::<Vec<_>>());
     let created: HashSet<&str> = plan.create.iter().map(|entry| entry.path.as_str()).collect();

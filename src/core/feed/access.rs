@@ -35,14 +35,14 @@ impl<'a> ChangeAccess<'a> {
     }
 
     /// Returns whether an ACL that was recorded with a change lets the reader read.
-    pub fn could_read(&self, batch: &ChangeBatch, acl: AclIndex) -> bool {
+    pub(crate) fn could_read(&self, batch: &ChangeBatch, acl: AclIndex) -> bool {
         batch.acl(acl).is_none_or(|acl| (self.permits)(acl))
     }
 
     /// Returns `None` unless the reader may learn that `path` existed at `change`, and otherwise whether it can read that node now.
     /// `is_requested`: whether the reader has named a path itself. It holds for `path` or for an ancestor.
     #[inline]
-    pub fn can_read(&self, path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
+    pub(crate) fn can_read(&self, path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
         if self.reads_whole_tree && self.deleted.is_empty() { Some(true) } else { self.check_ancestry(path, change, &is_requested) }
     }
 

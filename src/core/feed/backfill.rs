@@ -50,14 +50,14 @@ pub(super) struct Backfill {
 
 impl Backfill {
     /// Returns the last zxid up to `after` from which the log can be applied.
-    pub fn find_start<D: Disk>(disk: &D, source: &ArchiveSource, after: Zxid) -> Option<Zxid> {
+    pub(super) fn find_start<D: Disk>(disk: &D, source: &ArchiveSource, after: Zxid) -> Option<Zxid> {
         let is_usable = |zxid: &Zxid| (source.log_base.zxid..=after).contains(zxid) && Some(*zxid) <= source.snapshot_zxid;
         let snapshot = disk.list().ok()?.iter().filter_map(|name| snapshot::zxid_of(name)).filter(is_usable).max();
         snapshot.or(source.starts_empty().then_some(Zxid::ZERO))
     }
 
     /// Loads the tree at the start, unless it is too large.
-    pub fn load<D: Disk>(&self, disk: &D, source: &ArchiveSource) -> Result<(TreeState, LogPosition), BackfillError> {
+    pub(super) fn load<D: Disk>(&self, disk: &D, source: &ArchiveSource) -> Result<(TreeState, LogPosition), BackfillError> {
         if self.start == Zxid::ZERO && source.starts_empty() {
             let tree = TreeState::with_seed(false, source.hash_seed);
             return self.check_memory(tree.memory_bytes() as u64).map(|()| (tree, source.log_base));
@@ -74,7 +74,7 @@ impl Backfill {
     }
 
     /// Applies the log to the loaded tree and writes the changes to new files. Leaves none behind if it fails.
-    pub fn run<D: Disk>(
+    pub(super) fn run<D: Disk>(
         &self,
         disk: &D,
         source: &ArchiveSource,

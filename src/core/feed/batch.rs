@@ -108,45 +108,45 @@ impl ChangeBatch {
     }
 
     /// Creates the record of a batch that has replaced the tree, unless `result` is an error.
-    pub fn replacement(batch: &Batch, after: Zxid, result: OpResult) -> ChangeBatch {
+    pub(crate) fn replacement(batch: &Batch, after: Zxid, result: OpResult) -> ChangeBatch {
         ChangeBatch { is_restore: result == OpResult::Checked, ..ChangeBatch::empty(batch, after) }
     }
 
     /// Returns the change as it is sent to consumers.
     #[inline]
-    pub fn encoded(&self, change: &RecordedChange) -> &[u8] {
+    pub(crate) fn encoded(&self, change: &RecordedChange) -> &[u8] {
         &self.encoded[change.encoded.clone()]
     }
 
-    pub fn decoded(&self, change: &RecordedChange) -> FeedChange<'_> {
+    pub(crate) fn decoded(&self, change: &RecordedChange) -> FeedChange<'_> {
         FeedChange::decode(&mut JuteReader::new(self.encoded(change))).expect("this server has encoded the change")
     }
 
     /// Returns the node as it was before the change, if that was recorded.
-    pub fn previous(&self, change: &RecordedChange) -> Option<FeedChange<'_>> {
+    pub(crate) fn previous(&self, change: &RecordedChange) -> Option<FeedChange<'_>> {
         let r = &mut JuteReader::new(&self.encoded[change.encoded.start - change.previous_bytes as usize..change.encoded.start]);
         Some(FeedChange { kind: FeedChangeKind::Existing, path: self.path(change), data: r.buffer().ok()?, stat: Stat::decode(r).ok() })
     }
 
     /// Returns whether the recorder has left out the node's data to save memory.
     #[inline]
-    pub fn lacks_data(&self, change: &RecordedChange) -> bool {
+    pub(crate) fn lacks_data(&self, change: &RecordedChange) -> bool {
         change.kind == FeedChangeKind::AclChanged
             && matches!(self.decoded(change), FeedChange { data: None, stat: Some(stat), .. } if stat.data_length > 0)
     }
 
     #[inline]
-    pub fn path(&self, change: &RecordedChange) -> &str {
+    pub(crate) fn path(&self, change: &RecordedChange) -> &str {
         text::of(&self.encoded(change)[PATH_AT..][..change.path_bytes as usize]).expect("paths are UTF-8")
     }
 
     /// Returns `None` for the open ACL.
-    pub fn acl(&self, index: AclIndex) -> Option<&Arc<[Acl]>> {
+    pub(crate) fn acl(&self, index: AclIndex) -> Option<&Arc<[Acl]>> {
         self.acls.get(index.0.checked_sub(1)? as usize)
     }
 
     /// Returns the memory that the batch retains. ACLs count, because the tree may have dropped them.
-    pub fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let pairs = (self.marks.capacity() + self.protected.capacity()) * size_of::<(i64, Zxid)>();
         size_of::<ChangeBatch>() + self.changes.capacity() * size_of::<RecordedChange>() + pairs + self.encoded.capacity() + self.acl_bytes
     }

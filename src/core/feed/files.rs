@@ -141,7 +141,7 @@ pub(super) struct ChangeFiles {
 
 impl ChangeFiles {
     /// Finds the files of an earlier run. Reads only the last one.
-    pub fn open<D: Disk>(disk: &D) -> ChangeFiles {
+    pub(super) fn open<D: Disk>(disk: &D) -> ChangeFiles {
         let mut found = ChangeFiles::default();
         for name in disk.list().unwrap_or_default() {
             let Some(start) = name.strip_prefix(PREFIX).and_then(|digits| u64::from_str_radix(digits, 16).ok()) else { continue };
@@ -153,20 +153,20 @@ impl ChangeFiles {
     }
 
     /// The files hold every change after this zxid, up to [`ChangeFiles::end`].
-    pub fn start(&self) -> Zxid {
+    pub(super) fn start(&self) -> Zxid {
         self.files.front().map_or(self.end.zxid, |file| file.start)
     }
 
-    pub fn end(&self) -> FeedPosition {
+    pub(super) fn end(&self) -> FeedPosition {
         self.end
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns whether recorded changes have been given up in this run.
-    pub fn has_dropped(&self) -> bool {
+    pub(super) fn has_dropped(&self) -> bool {
         self.has_dropped
     }
 
@@ -195,12 +195,12 @@ impl ChangeFiles {
         }
     }
 
-    pub fn clear<D: Disk>(&mut self, disk: &D) {
+    pub(super) fn clear<D: Disk>(&mut self, disk: &D) {
         self.drop_oldest(disk, self.files.len());
     }
 
     /// Drops the oldest files until `more_bytes` fit within the limits, or none is left.
-    pub fn trim<D: Disk>(&mut self, disk: &D, limits: ChangeFileLimits, more_bytes: u64, now_ms: u64) {
+    pub(super) fn trim<D: Disk>(&mut self, disk: &D, limits: ChangeFileLimits, more_bytes: u64, now_ms: u64) {
         while let Some(oldest) = self.files.front() {
             let is_expired = now_ms >= oldest.written_ms + limits.keep_ms;
             if self.bytes + more_bytes <= if is_expired { limits.bytes_kept.min(limits.bytes_max) } else { limits.bytes_max } {
@@ -211,7 +211,13 @@ impl ChangeFiles {
     }
 
     /// Appends batches. The files keep only what leads to each batch without a gap.
-    pub fn append<'b, D: Disk>(&mut self, disk: &D, batches: impl Iterator<Item = &'b ChangeBatch>, limits: ChangeFileLimits, now_ms: u64) {
+    pub(super) fn append<'b, D: Disk>(
+        &mut self,
+        disk: &D,
+        batches: impl Iterator<Item = &'b ChangeBatch>,
+        limits: ChangeFileLimits,
+        now_ms: u64,
+    ) {
         let mut batches = batches.peekable();
         let file_bytes = (limits.bytes_max / 16).clamp(FILE_BYTES.0, FILE_BYTES.1);
         while let Some(&first) = batches.peek() {
@@ -265,7 +271,7 @@ impl ChangeFiles {
     }
 
     /// Adds files that end where these start. Drops them if that is no longer so.
-    pub fn prepend<D: Disk>(&mut self, disk: &D, mut older: ChangeFiles) {
+    pub(super) fn prepend<D: Disk>(&mut self, disk: &D, mut older: ChangeFiles) {
         if older.end.zxid != self.start() {
             return older.clear(disk);
         }
@@ -276,7 +282,7 @@ impl ChangeFiles {
 
     /// Passes the batches of the last file that starts before `zxid` to `visit`, and returns its start. The later files must have been
     /// scanned. Returns `None` if the file is invalid, and has been dropped with the older ones.
-    pub fn scan_before<D: Disk>(&mut self, disk: &D, zxid: Zxid, visit: impl FnMut(&ChangeBatch)) -> Option<Zxid> {
+    pub(super) fn scan_before<D: Disk>(&mut self, disk: &D, zxid: Zxid, visit: impl FnMut(&ChangeBatch)) -> Option<Zxid> {
         let at = self.files.partition_point(|file| file.start < zxid).checked_sub(1)?;
         let expected = self.files.get(at + 1).map_or(Some(self.end), |next| next.offsets.first().map(|(start, _)| *start));
         let file = &mut self.files[at];
@@ -296,7 +302,7 @@ impl ChangeFiles {
 
     /// Returns the next batches with transactions after `after`, which must be within a file that has been written or scanned in this
     /// run. Returns `None` if the file is invalid, and has been dropped with the older ones.
-    pub fn read<D: Disk>(&mut self, disk: &D, after: Zxid) -> Option<Vec<ChangeBatch>> {
+    pub(super) fn read<D: Disk>(&mut self, disk: &D, after: Zxid) -> Option<Vec<ChangeBatch>> {
         let at = self.files.partition_point(|file| file.start <= after) - 1;
         let (file, mut batches, mut bytes) = (&self.files[at], Vec::new(), 0);
         let (_, offset) = file.offsets[file.offsets.partition_point(|(position, _)| position.zxid <= after) - 1];
@@ -311,7 +317,7 @@ impl ChangeFiles {
     }
 
     /// Returns the session's second newest delivery mark, as far as the files that have been written or scanned in this run show.
-    pub fn watermark(&self, session: i64) -> Option<Zxid> {
+    pub(super) fn watermark(&self, session: i64) -> Option<Zxid> {
         self.files.iter().flat_map(|file| file.watermarks.last_marks(session)).rev().nth(1)
     }
 }

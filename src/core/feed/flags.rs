@@ -9,22 +9,22 @@ pub(super) struct FlagFile {
 }
 
 impl FlagFile {
-    pub fn open<D: Disk>(disk: &D, name: &'static str) -> FlagFile {
+    pub(super) fn open<D: Disk>(disk: &D, name: &'static str) -> FlagFile {
         let is_set = matches!(disk.open(name), Ok(Some(_)));
         FlagFile { name, is_set, is_stored: is_set }
     }
 
-    pub fn is_set(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         self.is_set
     }
 
     /// If the file cannot be created, the next call tries again.
-    pub fn set_if<D: Disk>(&mut self, disk: &D, condition: bool) {
+    pub(super) fn set_if<D: Disk>(&mut self, disk: &D, condition: bool) {
         self.is_set |= condition;
         self.is_stored = self.is_stored || self.is_set && disk.create(self.name).is_ok();
     }
 
-    pub fn clear<D: Disk>(&mut self, disk: &D) {
+    pub(super) fn clear<D: Disk>(&mut self, disk: &D) {
         (self.is_set, self.is_stored) = (false, self.is_stored && disk.remove(self.name).is_err());
     }
 }

@@ -40,20 +40,20 @@ enum CursorPrecision {
 }
 
 impl ChangeCursor {
-    pub fn at(position: FeedPosition) -> ChangeCursor {
+    pub(crate) fn at(position: FeedPosition) -> ChangeCursor {
         ChangeCursor { position, precision: CursorPrecision::Position }
     }
 
     /// Whether a server has named the whole position.
-    pub fn is_exact(&self) -> bool {
+    pub(crate) fn is_exact(&self) -> bool {
         self.precision == CursorPrecision::Position
     }
 
-    pub fn at_zxid(zxid: Zxid) -> ChangeCursor {
+    pub(crate) fn at_zxid(zxid: Zxid) -> ChangeCursor {
         ChangeCursor { precision: CursorPrecision::Zxid, ..ChangeCursor::after(zxid) }
     }
 
-    pub fn after(zxid: Zxid) -> ChangeCursor {
+    pub(crate) fn after(zxid: Zxid) -> ChangeCursor {
         ChangeCursor { position: FeedPosition { zxid, ..FeedPosition::default() }, precision: CursorPrecision::LowerBound }
     }
 }
@@ -119,35 +119,35 @@ pub(crate) struct ChangeHistory {
 
 impl ChangeHistory {
     /// Starts at the tree that the pipeline has loaded.
-    pub fn new(hub: Arc<FeedHub>) -> ChangeHistory {
+    pub(crate) fn new(hub: Arc<FeedHub>) -> ChangeHistory {
         ChangeHistory { tip: hub.loaded_at(), hub, ..ChangeHistory::default() }
     }
 
     /// Starts again at the tree that the pipeline has loaded from a peer's snapshot.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = ChangeHistory::new(self.hub.clone());
     }
 
-    pub fn hub(&self) -> &FeedHub {
+    pub(crate) fn hub(&self) -> &FeedHub {
         &self.hub
     }
 
-    pub fn tip(&self) -> FeedPosition {
+    pub(crate) fn tip(&self) -> FeedPosition {
         self.tip
     }
 
-    pub fn previous_tip(&self) -> FeedPosition {
+    pub(crate) fn previous_tip(&self) -> FeedPosition {
         self.previous_tip
     }
 
     /// Returns the position of the shard's view of the tree, which is in the last batch or immediately before it.
-    pub fn position_of_view(&self, zxid: Zxid) -> FeedPosition {
+    pub(crate) fn position_of_view(&self, zxid: Zxid) -> FeedPosition {
         if zxid == self.previous_tip.zxid && zxid != self.tip.zxid { self.previous_tip } else { FeedPosition { zxid, ..self.tip } }
     }
 
     /// Adds the next batch. `changes` is `None` if the pipeline did not record them.
     #[inline]
-    pub fn on_batch(&mut self, batch: &Batch, changes: Option<&Arc<ChangeBatch>>) {
+    pub(crate) fn on_batch(&mut self, batch: &Batch, changes: Option<&Arc<ChangeBatch>>) {
         self.previous_tip = std::mem::replace(&mut self.tip, feed_position(batch.header().cluster, batch.position()));
         match changes {
             Some(changes) => {
@@ -159,13 +159,13 @@ impl ChangeHistory {
         }
     }
 
-    pub fn set_fetched(&mut self, batches: Vec<ChangeBatch>) {
+    pub(crate) fn set_fetched(&mut self, batches: Vec<ChangeBatch>) {
         self.fetched = BatchRun::default();
         batches.into_iter().for_each(|batch| self.fetched.push(Arc::new(batch)));
     }
 
     /// Returns whether a scan from `after` needs nothing from the archive to start.
-    pub fn covers(&self, after: Zxid) -> bool {
+    pub(crate) fn covers(&self, after: Zxid) -> bool {
         after == self.tip.zxid || self.recent.covers(after) || self.fetched.covers(after)
     }
 
@@ -181,7 +181,7 @@ impl ChangeHistory {
     /// Passes the changes of each transaction after the cursor to `visit`, until it returns false, and advances the cursor past them. Also
     /// returns the work done, excluding that of `visit`. `view` is the shard's tree, and `permits` checks an ACL for the reader. Must not be
     /// called while the shard applies a batch.
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         cursor: &mut ChangeCursor,
         (view, permits): (&TreeView, ReadCheck<'_>),

@@ -88,7 +88,7 @@ pub(crate) struct ChangeRecorder {
 
 impl ChangeRecorder {
     /// `tree`: the state before the batch.
-    pub fn new(tree: &TreeView, batch: &Batch, copy_bytes_max: usize) -> ChangeRecorder {
+    pub(crate) fn new(tree: &TreeView, batch: &Batch, copy_bytes_max: usize) -> ChangeRecorder {
         ChangeRecorder {
             batch: ChangeBatch::with_capacity(batch, tree.applied()),
             acl_indexes: BTreeMap::new(),
@@ -111,7 +111,7 @@ impl ChangeRecorder {
 
     /// Applies the next transaction of the batch and records its changes. Fills `applied` with both results and paths. The caller must
     /// publish or settle the tree after the last one.
-    pub fn apply<'t>(
+    pub(crate) fn apply<'t>(
         &mut self,
         tree: &mut TreeState,
         txn: &'t ArchivedTxn<'t>,
@@ -244,7 +244,7 @@ impl ChangeRecorder {
         }
     }
 
-    pub fn finish(self) -> ChangeBatch {
+    pub(crate) fn finish(self) -> ChangeBatch {
         self.batch
     }
 

@@ -15,18 +15,18 @@ pub(crate) struct SubtreeWalk {
 }
 
 impl SubtreeWalk {
-    pub fn new<'a>(view: Arc<TreeView>, tops: impl Iterator<Item = &'a str>, is_recursive: bool) -> SubtreeWalk {
+    pub(crate) fn new<'a>(view: Arc<TreeView>, tops: impl Iterator<Item = &'a str>, is_recursive: bool) -> SubtreeWalk {
         let tops: Vec<String> = tops.filter(|top| view.find(top).is_some()).map(String::from).collect();
         SubtreeWalk { view, top_bytes: 0, later_tops: tops.into_iter(), is_recursive, next: None }
     }
 
-    pub fn view(&self) -> &Arc<TreeView> {
+    pub(crate) fn view(&self) -> &Arc<TreeView> {
         &self.view
     }
 
     /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped with its descendants, which getChildren
     /// would not reveal either; the inner result is then `None`.
-    pub fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
+    pub(crate) fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
         let path = self.next.take().or_else(|| self.later_tops.next().inspect(|top| self.top_bytes = top.len()))?;
         let node = self.view.find(&path).expect("the walk names only existing nodes");
         let is_visible = !path::is_within(&path, PARTS) && may_read(node);

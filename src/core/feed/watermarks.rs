@@ -15,21 +15,21 @@ pub(crate) struct Watermarks {
 }
 
 impl Watermarks {
-    pub fn on_mark(&mut self, session: i64, zxid: Zxid) {
+    pub(crate) fn on_mark(&mut self, session: i64, zxid: Zxid) {
         let previous = self.marks.get(&session).map(|(_, newest)| *newest);
         self.marks.insert(session, (previous, zxid));
     }
 
-    pub fn get(&self, session: i64) -> Option<Zxid> {
+    pub(crate) fn get(&self, session: i64) -> Option<Zxid> {
         self.marks.get(&session)?.0
     }
 
     /// Returns the session's last two marks, or as many as it has.
-    pub fn last_marks(&self, session: i64) -> impl DoubleEndedIterator<Item = Zxid> {
+    pub(crate) fn last_marks(&self, session: i64) -> impl DoubleEndedIterator<Item = Zxid> {
         self.marks.get(&session).into_iter().flat_map(|(previous, newest)| previous.iter().chain([newest]).copied())
     }
 
-    pub fn remove(&mut self, session: i64) {
+    pub(crate) fn remove(&mut self, session: i64) {
         self.marks.remove(&session);
     }
 }

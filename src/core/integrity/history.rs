@@ -13,7 +13,7 @@ pub(crate) struct DigestHistory {
 
 impl DigestHistory {
     /// Records the digest after the next batch.
-    pub fn push(&mut self, position: LogPosition, digest: u128) {
+    pub(crate) fn push(&mut self, position: LogPosition, digest: u128) {
         if self.digests.len() == BATCHES_MAX {
             self.digests.pop_front();
         }
@@ -21,7 +21,7 @@ impl DigestHistory {
     }
 
     /// Returns `None` if the position is too old or belongs to another history.
-    pub fn at(&self, position: LogPosition) -> Option<u128> {
+    pub(crate) fn at(&self, position: LogPosition) -> Option<u128> {
         let (found, digest) = self.digests.get(self.digests.partition_point(|(known, _)| known.zxid < position.zxid))?;
         (*found == position).then_some(*digest)
     }

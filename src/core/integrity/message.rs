@@ -33,7 +33,7 @@ pub fn is_digest_frame(fields: &[u8]) -> bool {
 }
 
 impl DigestMessage {
-    pub fn encode(self) -> EncodedPeerMessage {
+    pub(crate) fn encode(self) -> EncodedPeerMessage {
         let (kind, round, body) = match self {
             DigestMessage::Query { round, position } => {
                 (QUERY, round, [&position.zxid.0.to_le_bytes()[..], &position.chain.to_le_bytes()].concat())
@@ -49,7 +49,7 @@ impl DigestMessage {
     }
 
     /// Decodes a frame without its length prefix. Returns `None` if it is malformed.
-    pub fn decode(fields: &[u8]) -> Option<DigestMessage> {
+    pub(crate) fn decode(fields: &[u8]) -> Option<DigestMessage> {
         let (&[kind, round @ ..], body) = fields.split_first_chunk::<9>()?;
         let (round, wide) = (u64::from_le_bytes(round), |bytes: &[u8]| bytes.try_into().ok().map(u128::from_le_bytes));
         let reply = match (kind, body) {

@@ -28,14 +28,14 @@ pub(crate) struct DigestPoll {
 }
 
 impl DigestPoll {
-    pub fn on_peer_up(&mut self, peer: u16, version: u16) {
+    pub(crate) fn on_peer_up(&mut self, peer: u16, version: u16) {
         self.on_peer_down(peer);
         if version >= version::LINK_EXTENSIONS {
             self.readers.insert(peer);
         }
     }
 
-    pub fn on_peer_down(&mut self, peer: u16) {
+    pub(crate) fn on_peer_down(&mut self, peer: u16) {
         self.readers.remove(&peer);
         self.awaited.remove(&peer);
         self.holders.remove(&peer);
@@ -46,7 +46,7 @@ impl DigestPoll {
     // ---- asking
 
     /// Starts a round and returns the queries to send. `digest` is this server's at `position`.
-    pub fn ask(&mut self, position: LogPosition, digest: Option<u128>) -> impl Iterator<Item = (u16, DigestMessage)> {
+    pub(crate) fn ask(&mut self, position: LogPosition, digest: Option<u128>) -> impl Iterator<Item = (u16, DigestMessage)> {
         self.round += 1;
         self.own = digest.map(|digest| (position.zxid, digest));
         self.awaited.clone_from(&self.readers);
@@ -56,7 +56,7 @@ impl DigestPoll {
     }
 
     /// Records a reply. Returns true if it shows that the peer's digest has begun to differ.
-    pub fn on_reply(&mut self, peer: u16, round: u64, reply: DigestReply) -> bool {
+    pub(crate) fn on_reply(&mut self, peer: u16, round: u64, reply: DigestReply) -> bool {
         if round != self.round || !self.awaited.remove(&peer) {
             return false;
         }
@@ -70,22 +70,22 @@ impl DigestPoll {
         false
     }
 
-    pub fn awaits_replies(&self) -> bool {
+    pub(crate) fn awaits_replies(&self) -> bool {
         !self.awaited.is_empty()
     }
 
-    pub fn differing(&self) -> impl Iterator<Item = u16> {
+    pub(crate) fn differing(&self) -> impl Iterator<Item = u16> {
         self.differing.iter().copied()
     }
 
     /// Returns the round's zxid if server `me` and the peers that share its digest are a quorum.
-    pub fn confirmed(&self, me: u16, is_quorum: QuorumTest<'_>) -> Option<Zxid> {
+    pub(crate) fn confirmed(&self, me: u16, is_quorum: QuorumTest<'_>) -> Option<Zxid> {
         let (zxid, own) = self.own?;
         is_quorum(&|server| server == me || self.has_reported(server, own)).then_some(zxid)
     }
 
     /// Returns the round's zxid if a quorum agrees on a digest other than this server's.
-    pub fn outvoted(&self, is_quorum: QuorumTest<'_>) -> Option<Zxid> {
+    pub(crate) fn outvoted(&self, is_quorum: QuorumTest<'_>) -> Option<Zxid> {
         let (zxid, own) = self.own?;
         let mut others = self.holders.values().flatten().filter(|digest| **digest != own);
         others.any(|digest| is_quorum(&|server| self.has_reported(server, *digest))).then_some(zxid)
@@ -96,7 +96,7 @@ impl DigestPoll {
     }
 
     /// Returns whether a quorum of peers holds the log up to the round's position, or `None` while that depends on outstanding replies.
-    pub fn quorum_holds_log(&self, is_quorum: QuorumTest<'_>) -> Option<bool> {
+    pub(crate) fn quorum_holds_log(&self, is_quorum: QuorumTest<'_>) -> Option<bool> {
         let holds = is_quorum(&|server| self.holders.contains_key(&server));
         let may_hold = is_quorum(&|server| self.holders.contains_key(&server) || self.awaited.contains(&server));
         (holds == may_hold).then_some(holds)
@@ -104,12 +104,12 @@ impl DigestPoll {
 
     // ---- replying
 
-    pub fn on_query(&mut self, peer: u16, round: u64, position: LogPosition) {
+    pub(crate) fn on_query(&mut self, peer: u16, round: u64, position: LogPosition) {
         self.queries.insert(peer, (round, position));
     }
 
     /// Removes one query for which `reply` has a reply now, and returns the message to send.
-    pub fn next_reply(&mut self, reply: impl Fn(LogPosition) -> Option<DigestReply>) -> Option<(u16, DigestMessage)> {
+    pub(crate) fn next_reply(&mut self, reply: impl Fn(LogPosition) -> Option<DigestReply>) -> Option<(u16, DigestMessage)> {
         let (peer, round, reply) = self.queries.iter().find_map(|(peer, (round, position))| Some((*peer, *round, reply(*position)?)))?;
         self.queries.remove(&peer);
         Some((peer, DigestMessage::Reply { round, reply }))

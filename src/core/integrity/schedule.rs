@@ -15,17 +15,17 @@ pub(crate) struct ScrubSchedule {
 }
 
 impl ScrubSchedule {
-    pub fn new(interval_ms: u64, now_ms: u64) -> ScrubSchedule {
+    pub(crate) fn new(interval_ms: u64, now_ms: u64) -> ScrubSchedule {
         ScrubSchedule { interval_ms, periodic_ms: now_ms + interval_ms, rested_ms: now_ms, is_requested: false, is_running: false }
     }
 
     /// Asks for a scrub that starts after this call.
-    pub fn request(&mut self) {
+    pub(crate) fn request(&mut self) {
         self.is_requested = true;
     }
 
     /// Returns whether a scrub is due, and if so counts it as running.
-    pub fn start(&mut self, now_ms: u64) -> bool {
+    pub(crate) fn start(&mut self, now_ms: u64) -> bool {
         let is_due = self.is_requested && now_ms >= self.rested_ms || self.interval_ms > 0 && now_ms >= self.periodic_ms;
         if self.is_running || !is_due {
             return false;
@@ -34,7 +34,7 @@ impl ScrubSchedule {
         true
     }
 
-    pub fn finish(&mut self, took_ms: u64, now_ms: u64) {
+    pub(crate) fn finish(&mut self, took_ms: u64, now_ms: u64) {
         self.is_running = false;
         self.periodic_ms = now_ms + self.interval_ms.max(took_ms * PERIODIC_REST_FACTOR);
         self.rested_ms = now_ms + took_ms * REQUESTED_REST_FACTOR;

@@ -19,26 +19,26 @@ pub(super) struct HistoryRetention {
 }
 
 impl HistoryRetention {
-    pub fn new(keep_ms: u64, slots_max: u32) -> HistoryRetention {
+    pub(super) fn new(keep_ms: u64, slots_max: u32) -> HistoryRetention {
         HistoryRetention { keep_ms, slots_max, completed_ms: BTreeMap::new() }
     }
 
-    pub fn slots_max(&self) -> u32 {
+    pub(super) fn slots_max(&self) -> u32 {
         self.slots_max
     }
 
-    pub fn snapshots_max(&self) -> usize {
+    pub(super) fn snapshots_max(&self) -> usize {
         self.slots_max as usize * SNAPSHOTS_PER_SLOT_MAX
     }
 
     /// Records the completion of the last of `snapshots`.
-    pub fn on_snapshot(&mut self, snapshots: &VecDeque<Zxid>, now_ms: u64) {
+    pub(super) fn on_snapshot(&mut self, snapshots: &VecDeque<Zxid>, now_ms: u64) {
         self.completed_ms.retain(|zxid, _| snapshots.contains(zxid));
         self.completed_ms.extend(snapshots.back().map(|zxid| (*zxid, now_ms)));
     }
 
     /// Returns the start from which history is to be retained: the newest of `starts` that is old enough, or else the oldest.
-    pub fn retained_from(&self, starts: impl Iterator<Item = Zxid>, now_ms: u64) -> Option<Zxid> {
+    pub(super) fn retained_from(&self, starts: impl Iterator<Item = Zxid>, now_ms: u64) -> Option<Zxid> {
         if self.keep_ms == 0 {
             return None;
         }

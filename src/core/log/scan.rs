@@ -42,7 +42,7 @@ pub(super) struct SegmentReader<'d, D: Disk> {
 
 impl<'d, D: Disk> SegmentReader<'d, D> {
     /// Opens a segment. Returns `None` if the file is missing or shorter than `bytes`. An oversized frame may have extended it.
-    pub fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
+    pub(super) fn open(disk: &'d D, slot: u32, bytes: u64) -> Result<Option<SegmentReader<'d, D>>, Errno> {
         let Some(file) = disk.open(&file_name(slot))? else { return Ok(None) };
         let file_bytes = disk.len(&file)?;
         if file_bytes < bytes {
@@ -53,12 +53,12 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         Ok(Some(SegmentReader { disk, file, bytes, buf, start: 0, filled: 0 }))
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Reads the current header from the file, bypassing the buffer.
-    pub fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
+    pub(super) fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let read = self.disk.read_at(&self.file, 0, &mut block);
         read.map_err(|errno| ScanFault { offset: 0, kind: ScanFaultKind::Io(errno) })?;
@@ -66,7 +66,7 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
     }
 
     /// Returns `len` bytes at `offset`. The range must be block-aligned and inside the file.
-    pub fn view(&mut self, offset: u64, len: usize) -> Result<&[u8], ScanFault> {
+    pub(super) fn view(&mut self, offset: u64, len: usize) -> Result<&[u8], ScanFault> {
         assert!(offset + len as u64 <= self.bytes, "read past the end of the segment");
         let inside = offset >= self.start && offset + len as u64 <= self.start + self.filled as u64;
         if !inside {
@@ -107,12 +107,12 @@ pub(super) struct LogSegment {
 const SEEK_BYTES: u64 = 1 << 20;
 
 impl LogSegment {
-    pub fn new(header: SegmentHeader) -> LogSegment {
+    pub(super) fn new(header: SegmentHeader) -> LogSegment {
         LogSegment { header, seeks: Arc::default() }
     }
 
     /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
-    pub fn note(&mut self, after: LogPosition, offset: u64) {
+    pub(super) fn note(&mut self, after: LogPosition, offset: u64) {
         let last = self.seeks.last().map_or(FIRST_FRAME, |seek| seek.offset);
         if offset >= last + SEEK_BYTES {
             Arc::make_mut(&mut self.seeks).push(SeekPoint { after, offset });
@@ -120,7 +120,7 @@ impl LogSegment {
     }
 
     /// Returns the last seek point at or before zxid `after`.
-    pub fn seek(&self, after: Zxid) -> SeekPoint {
+    pub(super) fn seek(&self, after: Zxid) -> SeekPoint {
         let first = SeekPoint { after: self.header.base, offset: FIRST_FRAME };
         self.seeks.iter().copied().take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
     }
@@ -165,16 +165,16 @@ pub(super) struct SegmentScan {
 
 impl SegmentScan {
     /// Starts a scan at the first frame. It ends at `until`, or where the frames end.
-    pub fn new(segment: SegmentHeader, until: Option<LogPosition>) -> SegmentScan {
+    pub(super) fn new(segment: SegmentHeader, until: Option<LogPosition>) -> SegmentScan {
         SegmentScan { segment, until, offset: FIRST_FRAME, position: segment.base, marked: true, vouched: segment.base }
     }
 
     /// Like [`SegmentScan::new`], but starts at `seek`.
-    pub fn resume(segment: SegmentHeader, until: Option<LogPosition>, seek: SeekPoint) -> SegmentScan {
+    pub(super) fn resume(segment: SegmentHeader, until: Option<LogPosition>, seek: SeekPoint) -> SegmentScan {
         SegmentScan { offset: seek.offset, position: seek.after, ..SegmentScan::new(segment, until) }
     }
 
-    pub fn place(&self) -> LogLocation {
+    pub(super) fn place(&self) -> LogLocation {
         LogLocation { sequence: self.segment.sequence, offset: self.offset }
     }
 
@@ -183,7 +183,7 @@ impl SegmentScan {
     }
 
     /// Returns the next batch, skipping durability marks.
-    pub fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<ScanStep<'a>, ScanFault> {
+    pub(super) fn next<'a, D: Disk>(&mut self, reader: &'a mut SegmentReader<'_, D>) -> Result<ScanStep<'a>, ScanFault> {
         loop {
             if self.until == Some(self.position) {
                 return Ok(ScanStep::End(ScanEnd::Continued));
@@ -259,7 +259,10 @@ impl SegmentScan {
     /// writes, which may have overwritten durable data.
     ///
     /// If there is no evidence, returns the offsets of the frames that were written together with the missing one.
-    pub fn find_later_frames<D: Disk>(&self, reader: &mut SegmentReader<'_, D>) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
+    pub(super) fn find_later_frames<D: Disk>(
+        &self,
+        reader: &mut SegmentReader<'_, D>,
+    ) -> Result<Result<Vec<u64>, &'static str>, ScanFault> {
         let (mut offset, mut orphans) = (self.offset, Vec::new());
         while offset + BLOCK <= reader.bytes() {
             let block = reader.view(offset, BLOCK_BYTES)?;

@@ -26,7 +26,7 @@ pub(super) struct SegmentSlots {
 }
 
 impl SegmentSlots {
-    pub fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SegmentSlots, RecoveryError> {
+    pub(super) fn read<D: Disk>(disk: &D, superblock: &Superblock) -> Result<SegmentSlots, RecoveryError> {
         assert!(superblock.slots <= SLOTS_MAX);
         let count = count_slots(disk, superblock)?;
         // Start at the log floor, so that the next floor is higher than all earlier ones.
@@ -97,7 +97,7 @@ impl SegmentSlots {
     }
 
     /// Returns the index of the segment that holds, or would hold, the batch after `zxid`.
-    pub fn reaching(&self, zxid: Zxid) -> Option<usize> {
+    pub(super) fn reaching(&self, zxid: Zxid) -> Option<usize> {
         self.run.iter().rposition(|header| header.base.zxid <= zxid)
     }
 }

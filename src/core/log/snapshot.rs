@@ -280,7 +280,7 @@ pub(super) struct SnapshotVerifier {
 }
 
 impl SnapshotVerifier {
-    pub fn new(cluster: u128, pointer: SnapshotPointer) -> Result<SnapshotVerifier, SnapshotFileError> {
+    pub(super) fn new(cluster: u128, pointer: SnapshotPointer) -> Result<SnapshotVerifier, SnapshotFileError> {
         if pointer.bytes < 2 * END_BYTES as u64 {
             return Err(SnapshotFileError::Trailer);
         }
@@ -289,12 +289,12 @@ impl SnapshotVerifier {
     }
 
     /// Returns the number of bytes processed.
-    pub fn passed(&self) -> u64 {
+    pub(super) fn passed(&self) -> u64 {
         self.passed
     }
 
     /// Processes the next bytes. The file is verified once `pointer.bytes` have been processed.
-    pub fn pass(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotFileError> {
+    pub(super) fn pass(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotFileError> {
         while !bytes.is_empty() {
             let len = if self.left > 0 { self.payload(bytes)? } else { self.header_bytes(bytes)? };
             self.passed += len as u64;

@@ -127,7 +127,7 @@ pub(super) struct LogSpace {
 }
 
 impl LogSpace {
-    pub fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> LogSpace {
+    pub(super) fn new(recovered: &RecoveredLog, config: LogConfig, seed: u128) -> LogSpace {
         assert!(config.snapshots_retained > 0, "at least one snapshot must be retained");
         LogSpace {
             config,
@@ -160,31 +160,31 @@ impl LogSpace {
         }
     }
 
-    pub fn segment_bytes(&self) -> u64 {
+    pub(super) fn segment_bytes(&self) -> u64 {
         self.superblock.segment_bytes
     }
 
-    pub fn superblock(&self) -> &Superblock {
+    pub(super) fn superblock(&self) -> &Superblock {
         &self.superblock
     }
 
     /// Returns the segment being written.
-    pub fn current(&self) -> Option<&SegmentHeader> {
+    pub(super) fn current(&self) -> Option<&SegmentHeader> {
         self.segments.back().filter(|_| !self.sealed).map(|segment| &segment.header)
     }
 
     /// Returns the segment before the newest one.
-    pub fn previous(&self) -> Option<&SegmentHeader> {
+    pub(super) fn previous(&self) -> Option<&SegmentHeader> {
         self.segments.iter().nth_back(1).map(|segment| &segment.header)
     }
 
     /// Returns the position at which the oldest segment starts.
-    pub fn base(&self) -> Option<LogPosition> {
+    pub(super) fn base(&self) -> Option<LogPosition> {
         self.segments.front().map(|segment| segment.header.base)
     }
 
     /// Returns the zxid of the superblock's snapshot.
-    pub fn floor(&self) -> Zxid {
+    pub(super) fn floor(&self) -> Zxid {
         self.superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid)
     }
 
@@ -196,7 +196,7 @@ impl LogSpace {
     }
 
     /// Returns the number of usable slots: the blank ones, plus up to `READY_SLOTS` segments that lie entirely before the snapshot.
-    pub fn available(&self) -> usize {
+    pub(super) fn available(&self) -> usize {
         self.slots_before(self.floor())
     }
 
@@ -207,7 +207,7 @@ impl LogSpace {
     }
 
     /// Allocates the next segment. It prefers a blank slot to the oldest obsolete segment, to retain as much history as possible.
-    pub fn take(&mut self, base: LogPosition) -> SegmentHeader {
+    pub(super) fn take(&mut self, base: LogPosition) -> SegmentHeader {
         assert!(self.available() > 0, "the journal is not ready");
         let slot = self.blank.pop_first().unwrap_or_else(|| self.segments.pop_front().expect("available").header.slot);
         self.generation += 1;
@@ -231,12 +231,12 @@ impl LogSpace {
     }
 
     /// Records that the newest segment's header is durable, which frees the slots of truncated segments.
-    pub fn begun(&mut self) {
+    pub(super) fn begun(&mut self) {
         self.blank.extend(self.truncated.drain(..));
     }
 
     /// Truncates the log so that it ends at `to`.
-    pub fn truncate(&mut self, to: LogPosition) {
+    pub(super) fn truncate(&mut self, to: LogPosition) {
         assert!(to.zxid >= self.floor(), "cannot truncate the log before the snapshot");
         assert!(
             self.unreferenced_snapshot.is_none_or(|pointer| pointer.position.zxid <= to.zxid),
@@ -251,37 +251,37 @@ impl LogSpace {
     }
 
     /// Records that the frame at `offset` of the current segment follows the batch `after`.
-    pub fn note(&mut self, after: LogPosition, offset: u64) {
+    pub(super) fn note(&mut self, after: LogPosition, offset: u64) {
         self.segments.back_mut().expect("a segment is being written").note(after, offset);
     }
 
-    pub fn reader_map(&self, durable: LogPosition) -> LogReaderMap {
+    pub(super) fn reader_map(&self, durable: LogPosition) -> LogReaderMap {
         LogReaderMap { segments: self.segments.iter().cloned().collect(), segment_bytes: self.segment_bytes(), durable }
     }
 
     /// See `Journal::retain`.
-    pub fn retain_for_peers(&mut self, after: Option<Zxid>) {
+    pub(super) fn retain_for_peers(&mut self, after: Option<Zxid>) {
         self.retained = after;
     }
 
     /// See `Journal::retain_history`.
-    pub fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
+    pub(super) fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
         self.history = HistoryRetention::new(keep_ms, (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32);
     }
 
     /// Returns the zxids from which the log can be applied, in order: 0 if it is complete, and those of the snapshots.
-    pub fn history_starts(&self) -> impl Iterator<Item = Zxid> {
+    pub(super) fn history_starts(&self) -> impl Iterator<Item = Zxid> {
         let base = self.base().map_or(self.floor(), |base| base.zxid);
         std::iter::once(Zxid::ZERO).chain(self.snapshots.iter().copied()).filter(move |zxid| *zxid >= base)
     }
 
     /// Counts an appended batch towards the next snapshot.
-    pub fn count(&mut self, batch: &BatchHeader, frame_bytes: u64) {
+    pub(super) fn count(&mut self, batch: &BatchHeader, frame_bytes: u64) {
         self.since.add(batch, frame_bytes);
     }
 
     /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
-    pub fn wants_snapshot(&self, now_ms: u64) -> bool {
+    pub(super) fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
         let removing = !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
         if self.before_snapshot.is_some() || self.install.is_some() || refused || removing || self.since.txns == 0 {
@@ -301,13 +301,13 @@ impl LogSpace {
             || (self.segment_refused && self.available() == 0)
     }
 
-    pub fn snapshot_started(&mut self) {
+    pub(super) fn snapshot_started(&mut self) {
         assert!(self.before_snapshot.is_none(), "a snapshot is already in progress");
         self.before_snapshot = Some(std::mem::take(&mut self.since));
     }
 
     /// Records that the local snapshot is complete, synced and verified.
-    pub fn snapshot_written(&mut self, pointer: SnapshotPointer) {
+    pub(super) fn snapshot_written(&mut self, pointer: SnapshotPointer) {
         assert!(self.before_snapshot.is_some() && self.unreferenced_snapshot.is_none(), "no snapshot is being written");
         self.snapshot_refused = false;
         match self.install {
@@ -326,21 +326,21 @@ impl LogSpace {
     }
 
     /// See `Journal::receivable`.
-    pub fn receivable(&self, pointer: &SnapshotPointer) -> bool {
+    pub(super) fn receivable(&self, pointer: &SnapshotPointer) -> bool {
         let zxid = pointer.position.zxid;
         let named_like_ours = self.unreferenced_snapshot.is_some_and(|own| own.position.zxid == zxid);
         zxid > self.floor() && !named_like_ours && !self.remove.contains(&zxid) && self.job != Some(LogJob::RemoveSnapshot { zxid })
     }
 
     /// See `Journal::install`.
-    pub fn install(&mut self, pointer: SnapshotPointer) {
+    pub(super) fn install(&mut self, pointer: SnapshotPointer) {
         assert!(self.install.is_none(), "a snapshot is already being installed");
         assert!(pointer.position.zxid >= self.floor(), "cannot install a snapshot older than the current one");
         self.install = Some(pointer);
     }
 
     /// See `Journal::promise`. Returns true if the promise is already durable.
-    pub fn promise(&mut self, promise: EpochPromise, log_is_empty: bool) -> bool {
+    pub(super) fn promise(&mut self, promise: EpochPromise, log_is_empty: bool) -> bool {
         let last = self.promise.unwrap_or(self.superblock.promise());
         assert!(promise.epoch >= last.epoch, "the promised epoch must not decrease");
         assert!(promise.cluster == last.cluster || log_is_empty, "cannot change the cluster id of a non-empty log");
@@ -352,23 +352,23 @@ impl LogSpace {
     }
 
     /// See `Journal::remember`.
-    pub fn remember(&mut self, disks: &[AckWatermark]) {
+    pub(super) fn remember(&mut self, disks: &[AckWatermark]) {
         let seen = self.seen.insert(Default::default());
         seen.iter_mut().zip(disks).for_each(|(seen, disk)| *seen = *disk);
     }
 
     /// Returns whether the watermarks are durable and no superblock write is in flight.
-    pub fn is_written_down(&self) -> bool {
+    pub(super) fn is_written_down(&self) -> bool {
         self.seen.is_none() && !matches!(self.job, Some(LogJob::WriteSuperblock(_)))
     }
 
     /// Returns whether the log is about to be replaced, which blocks appends.
-    pub fn switching(&self) -> bool {
+    pub(super) fn switching(&self) -> bool {
         self.install.is_some() || self.promise.is_some_and(|promise| promise.cluster != self.superblock.cluster)
     }
 
     /// Returns whether no snapshot exists or is in progress.
-    pub fn without_snapshot(&self) -> bool {
+    pub(super) fn without_snapshot(&self) -> bool {
         self.superblock.snapshot.is_none()
             && self.unreferenced_snapshot.is_none()
             && self.install.is_none()
@@ -376,7 +376,7 @@ impl LogSpace {
     }
 
     /// Cancels the snapshot in progress. The log growth before it counts towards the next one again.
-    pub fn snapshot_cancelled(&mut self) {
+    pub(super) fn snapshot_cancelled(&mut self) {
         let before = self.before_snapshot.take().expect("a snapshot is in progress");
         self.since.payload_bytes += before.payload_bytes;
         self.since.frame_bytes += before.frame_bytes;
@@ -384,7 +384,7 @@ impl LogSpace {
     }
 
     /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot and schedules a retry.
-    pub fn snapshot_refused(&mut self, now_ms: u64) {
+    pub(super) fn snapshot_refused(&mut self, now_ms: u64) {
         self.snapshot_cancelled();
         self.overdue = true;
         self.snapshot_refused = true;
@@ -392,23 +392,23 @@ impl LogSpace {
         self.retain(1);
     }
 
-    pub fn low(&self) -> bool {
+    pub(super) fn low(&self) -> bool {
         self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS)
     }
 
     /// Returns the time of the next retry after a full disk.
-    pub fn retry_at_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(super) fn retry_at_ms(&self, now_ms: u64) -> Option<u64> {
         let waits = (self.segment_refused || self.snapshot_refused) && self.retry_at_ms > now_ms;
         waits.then_some(self.retry_at_ms)
     }
 
     /// Returns when the refused job is repeated.
-    pub fn repeat_at_ms(&self) -> Option<u64> {
+    pub(super) fn repeat_at_ms(&self) -> Option<u64> {
         self.repeat_at_ms
     }
 
     /// Starts the next job if one is due and none is running.
-    pub fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    pub(super) fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<JournalEffect>) {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
         } else if self.repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
@@ -454,7 +454,7 @@ impl LogSpace {
     }
 
     /// Handles the result of the running job. An error is fatal.
-    pub fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<SuperblockChanges, DiskFailure> {
+    pub(super) fn job_done(&mut self, result: Result<(), Errno>, now_ms: u64) -> Result<SuperblockChanges, DiskFailure> {
         let job = self.job.take().expect("a job is running");
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {

@@ -19,7 +19,7 @@ pub(super) struct LogGrowth {
 }
 
 impl LogGrowth {
-    pub fn add(&mut self, batch: &BatchHeader, frame_bytes: u64) {
+    pub(super) fn add(&mut self, batch: &BatchHeader, frame_bytes: u64) {
         self.payload_bytes += u64::from(batch.bytes);
         self.frame_bytes += frame_bytes;
         self.txns += u64::from(batch.count);
@@ -117,7 +117,7 @@ impl ScannedLog {
     }
 
     /// Prepends segments older than the snapshot, back to the first unreadable one. Returns the slots of the segments left out.
-    pub fn reach_back<D: Disk>(&mut self, disk: &D, superblock: &Superblock, older: &[SegmentHeader]) -> Vec<u32> {
+    pub(super) fn reach_back<D: Disk>(&mut self, disk: &D, superblock: &Superblock, older: &[SegmentHeader]) -> Vec<u32> {
         for (index, header) in older.iter().enumerate().rev() {
             let base = self.positions[0];
             let Some((segment, ends)) = read_older(disk, superblock, header, base) else {

@@ -97,20 +97,20 @@ pub(super) struct ApplyStage {
 
 impl ApplyStage {
     /// Returns whether the state is lent to the stage and the pipeline may keep running.
-    pub fn overlaps(&self) -> bool {
+    pub(super) fn overlaps(&self) -> bool {
         self.phase == Phase::Streaming && self.config.is_some_and(|config| self.in_flight_bytes < config.backlog_bytes_max)
     }
 
-    pub fn in_flight(&self) -> impl Iterator<Item = &Arc<Batch>> {
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = &Arc<Batch>> {
         self.in_flight.iter()
     }
 
-    pub fn is_applying(&self) -> bool {
+    pub(super) fn is_applying(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
     /// Forgets the batches in flight, which a peer's snapshot has made obsolete.
-    pub fn abandon(&mut self) {
+    pub(super) fn abandon(&mut self) {
         self.in_flight.clear();
         self.in_flight_bytes = 0;
     }

@@ -18,12 +18,12 @@ pub(super) struct CommitWindow {
 }
 
 impl CommitWindow {
-    pub fn new(limit_us: u64) -> CommitWindow {
+    pub(super) fn new(limit_us: u64) -> CommitWindow {
         CommitWindow { limit_us, ..CommitWindow::default() }
     }
 
     /// Records that a batch of `committed` transactions was committed while `open` others waited for the log.
-    pub fn on_commit(&mut self, committed: usize, open: usize) {
+    pub(super) fn on_commit(&mut self, committed: usize, open: usize) {
         let in_flight = committed + open;
         // The last few clients would hold up all others.
         self.target = (in_flight - in_flight / 8).min(TXNS_MAX);
@@ -31,7 +31,7 @@ impl CommitWindow {
     }
 
     /// Returns whether a batch with `open` transactions must stay open.
-    pub fn holds(&mut self, open: usize, now_us: u64) -> bool {
+    pub(super) fn holds(&mut self, open: usize, now_us: u64) -> bool {
         let is_small = self.limit_us > 0 && (1..self.target).contains(&open);
         let end_us = self.end_us.unwrap_or(now_us + self.limit_us);
         if is_small && now_us >= end_us {
@@ -43,7 +43,7 @@ impl CommitWindow {
     }
 
     /// Returns when the batch that is being held must be closed.
-    pub fn end_us(&self) -> Option<u64> {
+    pub(super) fn end_us(&self) -> Option<u64> {
         self.end_us
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct NodeLookup<'a> {
 
 impl NodeLookup<'_> {
     #[inline(always)]
-    pub fn node(&self) -> Option<NodeView> {
+    pub(super) fn node(&self) -> Option<NodeView> {
         self.fields.map(decode_node)
     }
 }
@@ -63,7 +63,7 @@ pub(crate) struct ShardLookups<'a> {
 
 impl<'a> ShardLookups<'a> {
     /// Looks up the nodes that validating the request needs, and appends the prefix to `out`.
-    pub fn encode(view: &TreeView, request: &Request<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn encode(view: &TreeView, request: &Request<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&u64::from(WITH_LOOKUPS).to_le_bytes());
         out.extend_from_slice(&view.applied().0.to_le_bytes());
@@ -83,7 +83,7 @@ impl<'a> ShardLookups<'a> {
 
     /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the prefix is malformed.
     #[inline]
-    pub fn split(record: &'a [u8]) -> (Option<ShardLookups<'a>>, &'a [u8]) {
+    pub(crate) fn split(record: &'a [u8]) -> (Option<ShardLookups<'a>>, &'a [u8]) {
         let Some((header, rest)) = record.split_first_chunk::<HEADER_BYTES>().filter(|_| record[..4] == WITH_LOOKUPS.to_le_bytes()) else {
             return (None, record);
         };
@@ -200,7 +200,7 @@ struct PathBounds {
 impl AppliedChanges {
     /// Starts recording, unless it has started already. The overlay holds all changes after `applied`.
     #[inline]
-    pub fn start(&mut self, applied: Zxid) {
+    pub(super) fn start(&mut self, applied: Zxid) {
         if self.by_path.is_none() {
             self.by_path = Some(Box::new(PathBounds { steps: [0; SLOTS], zxids: [Zxid::ZERO; 256], step: 0 }));
             self.all = self.all.max(applied);
@@ -209,7 +209,7 @@ impl AppliedChanges {
 
     /// Records changes up to `applied` to the paths with these hashes. `applied` must not decrease.
     #[inline]
-    pub fn record(&mut self, applied: Zxid, hashes: impl Iterator<Item = u64>) {
+    pub(super) fn record(&mut self, applied: Zxid, hashes: impl Iterator<Item = u64>) {
         if let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref_mut() {
             *step = step.wrapping_add(1);
             zxids[usize::from(*step)] = applied;
@@ -217,7 +217,7 @@ impl AppliedChanges {
         }
     }
 
-    pub fn record_for_all(&mut self, zxid: Zxid) {
+    pub(super) fn record_for_all(&mut self, zxid: Zxid) {
         if !mutant!(LookupsSurviveBulkRemoval) {
             self.all = self.all.max(zxid);
         }
@@ -225,7 +225,7 @@ impl AppliedChanges {
 
     /// Returns whether no change to the path with this hash is recorded after `zxid`.
     #[inline]
-    pub fn is_unchanged_since(&self, hash: u64, zxid: Zxid) -> bool {
+    pub(super) fn is_unchanged_since(&self, hash: u64, zxid: Zxid) -> bool {
         let Some(PathBounds { steps, zxids, step }) = self.by_path.as_deref() else { return false };
         let is_before = |step: u8| zxids[usize::from(step)] <= zxid;
         self.all <= zxid && (is_before(*step) || is_before(steps[hash as usize % SLOTS]) || mutant!(TrustsStaleLookups))

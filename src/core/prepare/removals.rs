@@ -17,7 +17,7 @@ struct SubtreeRemoval {
 
 /// The proposed subtree and session removals.
 #[derive(Default)]
-pub struct BulkRemovals {
+pub(crate) struct BulkRemovals {
     /// Keyed by root path with a trailing slash. Entries never nest.
     subtrees: BTreeMap<Box<str>, SubtreeRemoval>,
     nodes: usize,
@@ -28,7 +28,7 @@ pub struct BulkRemovals {
 
 impl BulkRemovals {
     /// Records the removal of everything below `top`. `nodes`: its size in the `TreeState`.
-    pub fn remove_below(&mut self, top: &str, zxid: Zxid, nodes: usize) {
+    pub(crate) fn remove_below(&mut self, top: &str, zxid: Zxid, nodes: usize) {
         if self.cover(top) {
             return;
         }
@@ -51,47 +51,47 @@ impl BulkRemovals {
     }
 
     /// Records the close of a session, which removes all nodes that it owns.
-    pub fn end_session(&mut self, session: i64, zxid: Zxid) {
+    pub(crate) fn end_session(&mut self, session: i64, zxid: Zxid) {
         self.sessions.insert(session, zxid);
     }
 
     /// Returns whether `path` is below a removed node.
     #[inline]
-    pub fn cover(&self, path: &str) -> bool {
+    pub(crate) fn cover(&self, path: &str) -> bool {
         let before = || self.subtrees.range::<str, _>((Unbounded, Included(path))).next_back();
         !self.subtrees.is_empty() && before().is_some_and(|(top, _)| path.starts_with(&**top))
     }
 
     /// Returns whether `owner` is a session that is being closed.
     #[inline]
-    pub fn take(&self, owner: i64) -> bool {
+    pub(crate) fn take(&self, owner: i64) -> bool {
         !self.sessions.is_empty() && self.sessions.contains_key(&owner)
     }
 
     /// Returns an upper bound on the nodes of the `TreeState` in removed subtrees.
-    pub fn nodes(&self) -> usize {
+    pub(crate) fn nodes(&self) -> usize {
         self.nodes
     }
 
     /// Starts a multi, whose subtree removals can be rolled back.
-    pub fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.undo = Some(Vec::new());
     }
 
     /// Keeps the removals made since `begin`.
-    pub fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.undo = None;
     }
 
     /// Rolls back the subtree removals made since `begin`.
-    pub fn take_back(&mut self) {
+    pub(crate) fn take_back(&mut self) {
         for (top, old) in self.undo.take().into_iter().flatten().rev() {
             self.set(top, old);
         }
     }
 
     /// Drops the removals up to `zxid`, which the `TreeState` has applied.
-    pub fn applied(&mut self, zxid: Zxid) {
+    pub(crate) fn applied(&mut self, zxid: Zxid) {
         if !self.subtrees.is_empty() {
             self.subtrees.retain(|_, removal| removal.zxid > zxid);
             self.nodes = self.subtrees.values().map(|removal| removal.nodes).sum();

@@ -36,7 +36,7 @@ impl SpareBuffers {
 
     /// Like [`PrepareOutcome::op`].
     #[inline(always)]
-    pub fn op<'o>(&mut self, outcome: &'o PrepareOutcome<'_>) -> Op<'o> {
+    pub(crate) fn op<'o>(&mut self, outcome: &'o PrepareOutcome<'_>) -> Op<'o> {
         let PrepareOutcome::Multi(Ok(planned)) = outcome else { return outcome.op() };
         let mut changes: Vec<Change<'o>> = std::mem::take(&mut self.changes);
         changes.extend(planned.iter().map(PlannedChange::change));
@@ -44,14 +44,14 @@ impl SpareBuffers {
     }
 
     #[inline(always)]
-    pub fn recycle_op(&mut self, op: &mut Op<'_>) {
+    pub(crate) fn recycle_op(&mut self, op: &mut Op<'_>) {
         if let Op::Multi(changes) = op {
             self.changes = emptied(std::mem::take(changes));
         }
     }
 
     #[inline(always)]
-    pub fn recycle(&mut self, outcome: &mut PrepareOutcome<'_>) {
+    pub(crate) fn recycle(&mut self, outcome: &mut PrepareOutcome<'_>) {
         match outcome {
             PrepareOutcome::Change(Ok(change)) => self.recycle_path(change),
             PrepareOutcome::Multi(Ok(planned)) => {

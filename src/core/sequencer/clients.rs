@@ -51,7 +51,7 @@ impl ClientIdentity {
 
 impl ClientIdentities {
     /// Records the identities of the connection that owns `session`.
-    pub fn insert(&mut self, session: i64, origin: &Origin, ids: Identities) {
+    pub(super) fn insert(&mut self, session: i64, origin: &Origin, ids: Identities) {
         self.remove(session);
         let bytes = ids.encoded().len();
         self.by_session.insert(session, ClientIdentity { origin: *origin, ids: Arc::new(ids), sent_to: None, logged_ms: None });
@@ -64,42 +64,42 @@ impl ClientIdentities {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_session.is_empty()
     }
 
-    pub fn identities(&self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
+    pub(super) fn identities(&self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
         self.get(session, origin).cloned()
     }
 
     #[inline]
-    pub fn get(&self, session: i64, origin: &Origin) -> Option<&Arc<Identities>> {
+    pub(super) fn get(&self, session: i64, origin: &Origin) -> Option<&Arc<Identities>> {
         self.by_session.get(&session).filter(|client| client.is(origin)).map(|client| &client.ids)
     }
 
     /// Returns whether the connection's identities are known, and not [due to be logged](ClientIdentities::is_due_for_log).
     #[inline]
-    pub fn is_logged(&self, session: i64, origin: &Origin, now_ms: i64) -> bool {
+    pub(super) fn is_logged(&self, session: i64, origin: &Origin, now_ms: i64) -> bool {
         self.by_session.get(&session).is_some_and(|client| client.is(origin) && !client.is_due_for_log(now_ms))
     }
 
     /// Marks the connection as closing because its identities are unknown.
-    pub fn drop_connection(&mut self, session: i64, origin: &Origin) {
+    pub(super) fn drop_connection(&mut self, session: i64, origin: &Origin) {
         self.dropped.insert(session, *origin);
     }
 
-    pub fn is_dropped(&self, session: i64, origin: &Origin) -> bool {
+    pub(super) fn is_dropped(&self, session: i64, origin: &Origin) -> bool {
         self.dropped.get(&session).is_some_and(|dropped| dropped.is_connection_of(origin))
     }
 
     /// Returns the client's identities if the current leader has not received them yet, and marks them as sent.
-    pub fn unsent_identities(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
+    pub(super) fn unsent_identities(&mut self, session: i64, origin: &Origin) -> Option<Arc<Identities>> {
         let client = self.by_session.get_mut(&session).filter(|client| client.is(origin))?;
         (client.sent_to.replace(self.leader_generation) != Some(self.leader_generation)).then(|| client.ids.clone())
     }
 
     /// Returns whether the client's identity is due to be logged, and if so marks it as logged.
-    pub fn is_due_for_log(&mut self, session: i64, now_ms: i64) -> bool {
+    pub(super) fn is_due_for_log(&mut self, session: i64, now_ms: i64) -> bool {
         let Some(client) = self.by_session.get_mut(&session) else { return false };
         let needs_update = client.is_due_for_log(now_ms);
         if needs_update {
@@ -109,18 +109,18 @@ impl ClientIdentities {
     }
 
     /// Starts a new leader generation, so that all identities are sent again.
-    pub fn on_leader_lost(&mut self) {
+    pub(super) fn on_leader_lost(&mut self) {
         self.leader_generation += 1;
     }
 
     /// Drops the clients of all other servers, which keep track of their own.
-    pub fn keep_only(&mut self, server: u16) {
+    pub(super) fn keep_only(&mut self, server: u16) {
         self.dropped.clear();
         self.keep(|client| client.origin.server == server);
     }
 
     /// Drops the clients of a disconnected server, which resends their identities to the next leader.
-    pub fn forget_server(&mut self, server: u16) {
+    pub(super) fn forget_server(&mut self, server: u16) {
         self.keep(|client| client.origin.server != server);
     }
 
@@ -131,24 +131,24 @@ impl ClientIdentities {
     }
 
     /// Drops all clients. Called when all sessions have ended.
-    pub fn forget_all(&mut self) {
+    pub(super) fn forget_all(&mut self) {
         *self = ClientIdentities { leader_generation: self.leader_generation, ..ClientIdentities::default() };
     }
 
     /// Drops a session that `server` reports as ended, provided its client was connected to that server.
-    pub fn forget_of(&mut self, server: u16, session: i64) {
+    pub(super) fn forget_of(&mut self, server: u16, session: i64) {
         if self.by_session.get(&session).is_some_and(|client| client.origin.server == server) {
             self.forget(session);
         }
     }
 
     /// Returns whether the current leader has received the identities of the session's client.
-    pub fn is_sent(&self, session: i64) -> bool {
+    pub(super) fn is_sent(&self, session: i64) -> bool {
         self.by_session.get(&session).is_some_and(|client| client.sent_to == Some(self.leader_generation))
     }
 
     /// Drops a session that has ended or moved.
-    pub fn forget(&mut self, session: i64) {
+    pub(super) fn forget(&mut self, session: i64) {
         self.remove(session);
         self.dropped.remove(&session);
     }

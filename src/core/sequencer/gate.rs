@@ -15,50 +15,50 @@ pub(super) struct ClientGate {
 }
 
 impl ClientGate {
-    pub fn new(is_open: bool, now_ms: u64) -> ClientGate {
+    pub(super) fn new(is_open: bool, now_ms: u64) -> ClientGate {
         let current_from = is_open.then_some(Zxid::ZERO);
         ClientGate { is_open, leaderless_since_ms: Some(now_ms), generation: 0, is_quorum_lost: false, current_from }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    pub fn on_epoch(&mut self, epoch: u32) {
+    pub(super) fn on_epoch(&mut self, epoch: u32) {
         self.current_from.get_or_insert(Zxid::begin(epoch));
     }
 
     /// Whether the gate is open only for requests that wait for a commit.
-    pub fn is_starting(&self, applied: Zxid) -> bool {
+    pub(super) fn is_starting(&self, applied: Zxid) -> bool {
         self.is_open && self.current_from.is_some_and(|from| applied < from)
     }
 
-    pub fn generation(&self) -> u32 {
+    pub(super) fn generation(&self) -> u32 {
         self.generation
     }
 
     /// Returns how long the server has been without a leader, or `None` if it has one.
-    pub fn leaderless_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(super) fn leaderless_ms(&self, now_ms: u64) -> Option<u64> {
         self.leaderless_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms))
     }
 
-    pub fn route(&self) -> FromSequencer {
+    pub(super) fn route(&self) -> FromSequencer {
         FromSequencer::Route { number: self.generation, open: self.is_open }
     }
 
-    pub fn on_leader_lost(&mut self, now_ms: u64) {
+    pub(super) fn on_leader_lost(&mut self, now_ms: u64) {
         self.leaderless_since_ms = Some(now_ms);
     }
 
     /// Opens the gate, and returns true if it was closed.
-    pub fn on_leader_found(&mut self) -> bool {
+    pub(super) fn on_leader_found(&mut self) -> bool {
         self.leaderless_since_ms = None;
         !std::mem::replace(&mut self.is_open, true)
     }
 
     /// Returns a message for the shards when the quorum is lost, and when there is a leader with a quorum again. An election among
     /// connected voters is not a loss, so it turns no client read-only.
-    pub fn update_quorum(&mut self, is_leader: bool, reaches_quorum: impl FnOnce() -> bool) -> Option<FromSequencer> {
+    pub(super) fn update_quorum(&mut self, is_leader: bool, reaches_quorum: impl FnOnce() -> bool) -> Option<FromSequencer> {
         let is_lost = match self.leaderless_since_ms {
             Some(_) => self.is_quorum_lost || !reaches_quorum(),
             None => is_leader && !reaches_quorum(),
@@ -66,12 +66,12 @@ impl ClientGate {
         (std::mem::replace(&mut self.is_quorum_lost, is_lost) != is_lost).then_some(FromSequencer::Quorum { is_lost })
     }
 
-    pub fn abandon_requests(&mut self) {
+    pub(super) fn abandon_requests(&mut self) {
         self.generation = self.generation.wrapping_add(1);
     }
 
     /// Closes the gate and abandons the requests in flight. Returns true if it was open.
-    pub fn close(&mut self) -> bool {
+    pub(super) fn close(&mut self) -> bool {
         self.generation = self.generation.wrapping_add(u32::from(self.is_open));
         std::mem::take(&mut self.is_open)
     }

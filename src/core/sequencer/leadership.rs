@@ -47,35 +47,35 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub fn accepts_requests(&self) -> bool {
+    pub(super) fn accepts_requests(&self) -> bool {
         matches!(self.stage, EpochStage::Started | EpochStage::Serving)
     }
 }
 
 impl Leadership {
     #[inline]
-    pub fn leader(&self) -> Option<&Leader> {
+    pub(super) fn leader(&self) -> Option<&Leader> {
         if let Leadership::Here(leader) = self { Some(leader) } else { None }
     }
 
     #[inline]
-    pub fn leader_mut(&mut self) -> Option<&mut Leader> {
+    pub(super) fn leader_mut(&mut self) -> Option<&mut Leader> {
         if let Leadership::Here(leader) = self { Some(leader) } else { None }
     }
 
     #[inline]
-    pub fn is_here(&self) -> bool {
+    pub(super) fn is_here(&self) -> bool {
         self.leader().is_some()
     }
 
     /// Returns the leader's state in code that orders requests.
     #[inline]
-    pub fn expect_leader(&mut self) -> &mut Leader {
+    pub(super) fn expect_leader(&mut self) -> &mut Leader {
         self.leader_mut().expect("only a leader orders requests")
     }
 
     /// Starts or renews the leadership. A new leader starts with `deadlines`.
-    pub fn begin_epoch(&mut self, epoch: u32, deadlines: SessionDeadlines) {
+    pub(super) fn begin_epoch(&mut self, epoch: u32, deadlines: SessionDeadlines) {
         if let Leadership::Here(leader) = self {
             assert!(epoch > leader.epoch, "a renewal moves to a later epoch");
             let stage = if leader.stage == EpochStage::Starting { EpochStage::Starting } else { EpochStage::Renewing };

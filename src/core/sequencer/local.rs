@@ -54,16 +54,16 @@ pub(super) struct LocalSessions {
 const LOCAL_SESSION_TAG: i64 = 0xff << 48;
 
 impl LocalSessions {
-    pub fn new(shards: usize, gap_ms: u64) -> LocalSessions {
+    pub(super) fn new(shards: usize, gap_ms: u64) -> LocalSessions {
         LocalSessions { by_id: IdMap::default(), deadlines: SessionDeadlines::new(shards, gap_ms), ids_issued: 0, as_of: Zxid::ZERO }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
 
     /// Returns each session with the time at which it expires unless it is touched.
-    pub fn expiries(&self) -> impl Iterator<Item = (i64, u64)> {
+    pub(super) fn expiries(&self) -> impl Iterator<Item = (i64, u64)> {
         self.deadlines.all()
     }
 
@@ -127,19 +127,19 @@ impl LocalSessions {
     }
 
     /// Records activity of the client. Returns false if the leader must be notified as well.
-    pub fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
+    pub(super) fn touch(&mut self, id: i64, shard: u16, now_ms: u64) -> bool {
         let Some(session) = self.by_id.get(&id) else { return false };
         let session_ms = self.deadlines.turn(now_ms);
         self.deadlines.touch(id, SessionHolder::Shard(shard), session_ms);
         !session.upgrade_pending
     }
 
-    pub fn report(&mut self, shard: u16, at_ms: u64) {
+    pub(super) fn report(&mut self, shard: u16, at_ms: u64) {
         self.deadlines.report(SessionHolder::Shard(shard), at_ms);
     }
 
     /// Removes and returns the local sessions that a committed batch upgrades.
-    pub fn pass(&mut self, batch: &Batch) -> Vec<(i64, PendingSessionOwner)> {
+    pub(super) fn pass(&mut self, batch: &Batch) -> Vec<(i64, PendingSessionOwner)> {
         self.as_of = batch.position().zxid;
         if self.by_id.is_empty() || mutant!(UpgradeGoesUnnoticed) {
             return Vec::new();

@@ -65,7 +65,7 @@ pub(super) struct EnsembleMemory {
 }
 
 impl EnsembleMemory {
-    pub fn new(server: u16, tree_bytes: usize) -> EnsembleMemory {
+    pub(super) fn new(server: u16, tree_bytes: usize) -> EnsembleMemory {
         EnsembleMemory {
             server,
             own: MemoryLimits { tree_bytes, ..MemoryLimits::UNLIMITED },
@@ -79,28 +79,28 @@ impl EnsembleMemory {
         }
     }
 
-    pub fn set_peak_bytes_max(&mut self, bytes: usize) {
+    pub(super) fn set_peak_bytes_max(&mut self, bytes: usize) {
         self.own.peak_bytes = bytes;
     }
 
     /// Whether the current version of the tree exceeds the limit of some member.
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.is_full
     }
 
     /// Returns the memory that is left for old versions: the unused part of the tree's limit, and a third of that limit from the clients' share.
-    pub fn spare_bytes(&self) -> usize {
+    pub(super) fn spare_bytes(&self) -> usize {
         let with_clients = self.configured_tree_bytes.saturating_add(self.configured_tree_bytes / 3);
         with_clients.min(self.own.peak_bytes).min(self.available_bytes).saturating_sub(self.live_bytes)
     }
 
-    pub fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
+    pub(super) fn can_load_beside(&self, tree_bytes: usize, snapshot_bytes: u64) -> bool {
         let (needed, max) = ((snapshot_bytes as usize).saturating_mul(SNAPSHOT_EXPANSION), self.own.peak_bytes);
         tree_bytes.saturating_add(needed) <= max || tree_bytes < max / WORTH_FREEING_DIVISOR
     }
 
     /// Forgets the limits of the peer's previous run, and returns the announcement to send on the new link.
-    pub fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
+    pub(super) fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
         self.peers.remove(&peer);
         self.listeners.remove(&peer);
         (version >= version::LINK_EXTENSIONS && self.own != MemoryLimits::UNLIMITED).then(|| {
@@ -109,13 +109,13 @@ impl EnsembleMemory {
         })
     }
 
-    pub fn on_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {
+    pub(super) fn on_announcement(&mut self, peer: u16, fields: &[u8]) -> Result<(), PeerDecodeError> {
         self.peers.insert(peer, MemoryLimits::decode(fields)?);
         Ok(())
     }
 
     /// Keeps the tree within `bytes` as well as its configured limit. Returns the announcements to send.
-    pub fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
+    pub(super) fn set_available_bytes(&mut self, bytes: usize) -> Vec<(u16, EncodedPeerMessage)> {
         self.available_bytes = bytes;
         let (old, new) = (self.own.tree_bytes, bytes.min(self.configured_tree_bytes));
         if new == old {
@@ -137,7 +137,7 @@ impl EnsembleMemory {
         peers.map(|(peer, limits)| (limit(limits), *peer)).fold((limit(&self.own), self.server), Ord::min)
     }
 
-    pub fn on_applied(&mut self, live_bytes: usize, pinned_bytes: usize, members: Option<&Members>) {
+    pub(super) fn on_applied(&mut self, live_bytes: usize, pinned_bytes: usize, members: Option<&Members>) {
         (self.live_bytes, self.pinned_bytes) = (live_bytes, pinned_bytes);
         let (max, server) = self.lowest(members, |limits| limits.tree_bytes);
         let (tree_mib, is_full) = (live_bytes >> 20, live_bytes + if mutant!(PinnedVersionsFillTree) { pinned_bytes } else { 0 } > max);
@@ -150,7 +150,7 @@ impl EnsembleMemory {
 
     /// Returns whether every member can build the tree that `session` has staged, next to the current one. `pending`: the size of the
     /// proposals that are not applied yet, which may be further parts.
-    pub fn can_afford_replacement(&self, state: &TreeView, session: i64, pending: usize, members: Option<&Members>) -> bool {
+    pub(super) fn can_afford_replacement(&self, state: &TreeView, session: i64, pending: usize, members: Option<&Members>) -> bool {
         let needed = self.live_bytes + self.pinned_bytes + pending + state.replacement_bytes(session) + SNAPSHOT_EXPANSION * pending;
         let (max, server) = self.lowest(members, |limits| limits.peak_bytes);
         if needed > max {

@@ -25,7 +25,7 @@ pub(super) struct SessionOwners {
 
 impl SessionOwners {
     #[inline]
-    pub fn owner(&self, session: i64, state: &TreeView) -> Option<Origin> {
+    pub(super) fn owner(&self, session: i64, state: &TreeView) -> Option<Origin> {
         if let Some(moved) = self.moved.get(&session) {
             return Some(moved.owner);
         }
@@ -34,27 +34,27 @@ impl SessionOwners {
         cached.or_else(|| state.session(session).map(|s| s.owner).inspect(|owner| self.last.set(Some((key, *owner)))))
     }
 
-    pub fn password(&self, session: i64, state: &TreeView) -> Option<[u8; 16]> {
+    pub(super) fn password(&self, session: i64, state: &TreeView) -> Option<[u8; 16]> {
         self.moved.get(&session).map(|moved| moved.password).or_else(|| state.session(session).map(|s| s.password))
     }
 
     #[inline]
-    pub fn is_closing(&self, session: i64) -> bool {
+    pub(super) fn is_closing(&self, session: i64) -> bool {
         self.closing.contains_key(&session)
     }
 
-    pub fn on_moved(&mut self, session: i64, owner: PendingSessionOwner) {
+    pub(super) fn on_moved(&mut self, session: i64, owner: PendingSessionOwner) {
         self.moved.insert(session, owner);
     }
 
-    pub fn on_closed(&mut self, session: i64, at: Zxid) {
+    pub(super) fn on_closed(&mut self, session: i64, at: Zxid) {
         let earlier = self.closing.insert(session, at);
         assert!(earlier.is_none(), "a session is closed once");
     }
 
     /// Forgets the changes that the `TreeState` has.
     #[inline]
-    pub fn on_applied(&mut self, zxid: Zxid) {
+    pub(super) fn on_applied(&mut self, zxid: Zxid) {
         if !self.closing.is_empty() {
             self.closing.retain(|_, at| *at > zxid);
         }
@@ -63,7 +63,7 @@ impl SessionOwners {
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.closing.clear();
         self.moved.clear();
     }

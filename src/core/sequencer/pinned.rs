@@ -50,12 +50,12 @@ impl PinnedBudget {
         self.bytes_per_s = (budget_bytes.saturating_sub(pinned_bytes) * 1000 / job_ms).max(1) as u64;
     }
 
-    pub fn pressure(&self) -> PinPressure {
+    pub(crate) fn pressure(&self) -> PinPressure {
         self.pressure
     }
 
     /// Returns when the next batch may be logged or replicated, if it has to wait.
-    pub fn pause_end_ms(&self) -> Option<u64> {
+    pub(crate) fn pause_end_ms(&self) -> Option<u64> {
         Some(self.paid_until_us / 1000).filter(|end_ms| *end_ms > self.now_ms)
     }
 
@@ -67,7 +67,7 @@ impl PinnedBudget {
     }
 
     /// Returns whether the snapshot in progress must be aborted, and if so slows writes further for the next one.
-    pub fn take_snapshot_abort(&mut self) -> bool {
+    pub(crate) fn take_snapshot_abort(&mut self) -> bool {
         let aborts = self.pressure == PinPressure::Exhausted && self.snapshot_aborts < SNAPSHOT_ABORTS_MAX;
         if aborts {
             falconer_wire::mark!("snapshot aborted for pinned versions");
@@ -77,7 +77,7 @@ impl PinnedBudget {
         aborts
     }
 
-    pub fn on_snapshot_written(&mut self) {
+    pub(crate) fn on_snapshot_written(&mut self) {
         self.snapshot_aborts = self.snapshot_aborts.saturating_sub(1);
     }
 }

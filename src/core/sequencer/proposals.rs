@@ -32,7 +32,7 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// Continues a log that ends at `tail`.
-    pub fn new(tail: LogPosition) -> Proposals {
+    pub(super) fn new(tail: LogPosition) -> Proposals {
         Proposals {
             open: BatchBuilder::default(),
             holds_open: false,
@@ -46,7 +46,7 @@ impl Proposals {
         }
     }
 
-    pub fn assert_invariants(&self, zab: &Zab) {
+    pub(super) fn assert_invariants(&self, zab: &Zab) {
         assert_eq!(self.unpublished_bytes, self.unpublished.iter().map(|(_, bytes)| bytes).sum::<usize>());
         assert!(self.ahead.back().is_none_or(|batch| batch.position() == zab.appended()), "batches sent ahead are the last replicated");
         assert!(self.closed.front().is_none_or(|batch| batch.header().prev_chain == zab.appended().chain), "proposals continue the log");
@@ -54,38 +54,38 @@ impl Proposals {
     }
 
     /// Returns the zxid of the last proposed transaction.
-    pub fn last(&self) -> Zxid {
+    pub(super) fn last(&self) -> Zxid {
         self.last
     }
 
-    pub fn open_txns(&self) -> usize {
+    pub(super) fn open_txns(&self) -> usize {
         self.open.count()
     }
 
-    pub fn hold_open(&mut self, holds: bool) {
+    pub(super) fn hold_open(&mut self, holds: bool) {
         self.holds_open = holds;
     }
 
-    pub fn unpublished_bytes(&self) -> usize {
+    pub(super) fn unpublished_bytes(&self) -> usize {
         self.unpublished_bytes
     }
 
     /// Whether every transaction has been passed to the replication layer.
-    pub fn is_replicated(&self) -> bool {
+    pub(super) fn is_replicated(&self) -> bool {
         self.open.is_empty() && self.closed.is_empty()
     }
 
     /// Returns the oldest batch that was replicated but has not been passed to the log.
-    pub fn first_ahead(&self) -> Option<&Batch> {
+    pub(super) fn first_ahead(&self) -> Option<&Batch> {
         self.ahead.front().map(Arc::as_ref)
     }
 
-    pub fn first_closed(&self) -> Option<&Batch> {
+    pub(super) fn first_closed(&self) -> Option<&Batch> {
         self.closed.front()
     }
 
     /// Starts an epoch with the record `first`, in a batch of its own.
-    pub fn begin_epoch(&mut self, first: &Txn<'_>, zab: &Zab) {
+    pub(super) fn begin_epoch(&mut self, first: &Txn<'_>, zab: &Zab) {
         assert!(self.ahead.is_empty() && self.is_replicated(), "a candidate's log holds all its batches");
         self.chain = zab.appended().chain;
         self.push(first, zab);
@@ -93,7 +93,7 @@ impl Proposals {
     }
 
     #[inline]
-    pub fn push(&mut self, txn: &Txn<'_>, zab: &Zab) {
+    pub(super) fn push(&mut self, txn: &Txn<'_>, zab: &Zab) {
         if self.open.push(txn) == Err(BatchFull) {
             self.close(zab);
             self.open.push(txn).expect("the limits guarantee that one transaction fits an empty batch");
@@ -102,14 +102,14 @@ impl Proposals {
     }
 
     /// Continues with a batch that holds only the transaction `zxid`.
-    pub fn push_batch(&mut self, batch: BatchBuilder, zxid: Zxid, zab: &Zab) {
+    pub(super) fn push_batch(&mut self, batch: BatchBuilder, zxid: Zxid, zab: &Zab) {
         assert_eq!(zxid, self.last.next(), "nothing is proposed while a request is validated");
         self.close(zab);
         (self.open, self.last) = (batch, zxid);
     }
 
     /// Closes the open batch, unless it is empty.
-    pub fn close(&mut self, zab: &Zab) {
+    pub(super) fn close(&mut self, zab: &Zab) {
         if self.open.is_empty() {
             return;
         }
@@ -122,7 +122,7 @@ impl Proposals {
     }
 
     /// Takes the next batch, closing the open one if there is no other and it is not held.
-    pub fn pop(&mut self, zab: &Zab) -> Option<Batch> {
+    pub(super) fn pop(&mut self, zab: &Zab) -> Option<Batch> {
         if self.closed.is_empty() && !self.holds_open {
             self.close(zab);
         }
@@ -130,25 +130,25 @@ impl Proposals {
     }
 
     /// Takes the next batch for replication, and keeps it for [`Proposals::pop_ahead`].
-    pub fn send_ahead(&mut self, zab: &Zab) -> Option<Arc<Batch>> {
+    pub(super) fn send_ahead(&mut self, zab: &Zab) -> Option<Arc<Batch>> {
         let batch = Arc::new(self.pop(zab)?);
         self.ahead.push_back(batch.clone());
         Some(batch)
     }
 
     /// Takes a copy of [`Proposals::first_ahead`] for the log.
-    pub fn pop_ahead(&mut self) -> Option<Batch> {
+    pub(super) fn pop_ahead(&mut self) -> Option<Batch> {
         Some(self.ahead.pop_front()?.copy(self.spares.pop().unwrap_or_else(|| AlignedBuf::with_capacity(0))))
     }
 
-    pub fn on_published(&mut self, zxid: Zxid) {
+    pub(super) fn on_published(&mut self, zxid: Zxid) {
         while let Some((_, bytes)) = self.unpublished.pop_front_if(|(last, _)| *last <= zxid) {
             self.unpublished_bytes -= bytes;
         }
     }
 
     /// Discards the transactions that have not been replicated.
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.open.clear();
         self.closed.clear();
         self.unpublished.clear();
@@ -156,19 +156,19 @@ impl Proposals {
     }
 
     /// Discards the batches that were sent ahead and are not `committed`, and returns their first zxid.
-    pub fn discard_ahead(&mut self, committed: Zxid) -> Option<Zxid> {
+    pub(super) fn discard_ahead(&mut self, committed: Zxid) -> Option<Zxid> {
         let kept = self.ahead.partition_point(|batch| batch.position().zxid <= committed);
         self.ahead.drain(kept..).next().map(|batch| batch.header().first_zxid)
     }
 
-    pub fn recycle(&mut self, batch: Batch) {
+    pub(super) fn recycle(&mut self, batch: Batch) {
         let buffer = batch.into_buffer();
         if buffer.len() == BATCH_BYTES_POOLED && self.spares.len() < SPARES_MAX {
             self.spares.push(buffer);
         }
     }
 
-    pub fn drop_spares(&mut self) {
+    pub(super) fn drop_spares(&mut self) {
         self.spares.clear();
     }
 }

@@ -59,15 +59,15 @@ pub(super) struct SessionActivity {
 }
 
 impl SessionActivity {
-    pub fn new(shards: usize) -> SessionActivity {
+    pub(super) fn new(shards: usize) -> SessionActivity {
         SessionActivity { sessions: BTreeSet::new(), drained_ms: vec![0; shards], received: None, reported: 0, reported_ms: 0, epoch: 0 }
     }
 
-    pub fn touch(&mut self, session: i64) {
+    pub(super) fn touch(&mut self, session: i64) {
         self.sessions.insert(session);
     }
 
-    pub fn drained(&mut self, shard: u16, at_ms: u64) {
+    pub(super) fn drained(&mut self, shard: u16, at_ms: u64) {
         let drained = &mut self.drained_ms[usize::from(shard)];
         *drained = (*drained).max(at_ms);
     }

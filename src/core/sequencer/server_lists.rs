@@ -113,7 +113,7 @@ pub(super) struct ServerLists {
 }
 
 impl ServerLists {
-    pub fn new(own: u16, config: &super::MembersConfig, started_with_data: bool) -> ServerLists {
+    pub(super) fn new(own: u16, config: &super::MembersConfig, started_with_data: bool) -> ServerLists {
         let announce =
             |configured| (own, ListAnnouncement { configured, is_authoritative: !config.may_change, started_with_data, membership: None });
         let lists = config.configured.clone().map(announce).into_iter().collect();
@@ -133,58 +133,58 @@ impl ServerLists {
         lists
     }
 
-    pub fn membership(&self) -> Option<&Members> {
+    pub(super) fn membership(&self) -> Option<&Members> {
         self.membership.as_ref()
     }
 
-    pub fn pending(&self) -> Option<&PendingListChange> {
+    pub(super) fn pending(&self) -> Option<&PendingListChange> {
         self.pending.as_ref()
     }
 
     /// Returns the list that takes effect once its servers have caught up. The current members must therefore accept those servers.
-    pub fn upcoming(&self) -> Option<&Members> {
+    pub(super) fn upcoming(&self) -> Option<&Members> {
         let change = self.pending.as_ref().filter(|change| change.approval != Approval::Lacking && !mutant!(RejectsUpcomingServers))?;
         Some(&change.members)
     }
 
     /// Returns the list that waits for an operator's confirmation, and the voters that it removes.
-    pub fn unconfirmed(&self) -> Option<(&Members, &[u16])> {
+    pub(super) fn unconfirmed(&self) -> Option<(&Members, &[u16])> {
         let PendingListChange { members, approval: Approval::NeedsConfirmation(removed), .. } = self.pending.as_ref()? else { return None };
         Some((members, removed))
     }
 
-    pub fn reported(&self) -> Option<&Members> {
+    pub(super) fn reported(&self) -> Option<&Members> {
         self.reported.as_ref()
     }
 
-    pub fn set_membership(&mut self, members: Members) {
+    pub(super) fn set_membership(&mut self, members: Members) {
         self.grows &= members.servers().len() == 1;
         self.membership = Some(members);
         self.reconcile();
     }
 
     /// Replaces this server's list, as a restart with an edited file would.
-    pub fn edit(&mut self, configured: Members) {
+    pub(super) fn edit(&mut self, configured: Members) {
         self.edited = Some(configured);
     }
 
     // ---- announcements
 
     /// Registers a link and returns the announcement to send on it, unless the peer's release would not understand it.
-    pub fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
+    pub(super) fn on_peer_up(&mut self, peer: u16, version: u16) -> Option<EncodedPeerMessage> {
         let own = self.lists.get(&self.own).filter(|_| version >= falconer_wire::version::LINK_EXTENSIONS)?;
         self.readers.insert(peer);
         Some(own.encode())
     }
 
-    pub fn on_peer_down(&mut self, peer: u16) {
+    pub(super) fn on_peer_down(&mut self, peer: u16) {
         self.readers.remove(&peer);
         if self.lists.remove(&peer).is_some() {
             self.reconcile();
         }
     }
 
-    pub fn on_announcement(&mut self, peer: u16, announcement: ListAnnouncement) {
+    pub(super) fn on_announcement(&mut self, peer: u16, announcement: ListAnnouncement) {
         let version = |members: &Option<Members>| members.as_ref().map_or(0, |members| members.version);
         if version(&announcement.membership) > version(&self.reported) {
             self.reported.clone_from(&announcement.membership);
@@ -194,7 +194,7 @@ impl ServerLists {
     }
 
     /// Returns the announcements to send if this server's list or the newest membership has changed. `logged` is the last one in the log.
-    pub fn announce(&mut self, logged: Option<&Members>) -> Vec<(u16, EncodedPeerMessage)> {
+    pub(super) fn announce(&mut self, logged: Option<&Members>) -> Vec<(u16, EncodedPeerMessage)> {
         let (newest, version) = (logged.or(self.membership.as_ref()), |members: &Members| members.version);
         let edited = self.edited.take_if(|_| self.membership.is_some());
         let has_changed = |own: &&mut ListAnnouncement| edited.is_some() || own.membership.as_ref().map(version) != newest.map(version);
@@ -213,7 +213,7 @@ impl ServerLists {
 
     /// Returns the first membership to log. A server that `leads_alone` on its standalone history starts with only itself, and adds the
     /// others once they have caught up.
-    pub fn initial_membership(&mut self, leads_alone: bool) -> Option<Members> {
+    pub(super) fn initial_membership(&mut self, leads_alone: bool) -> Option<Members> {
         let members = self.as_membership(self.own)?;
         self.grows = leads_alone && members.servers().len() > 1;
         if !self.grows {
@@ -223,7 +223,7 @@ impl ServerLists {
     }
 
     /// Returns the membership that should be proposed, if any. `is_caught_up` tells whether a server could acknowledge it.
-    pub fn next_membership(&self, is_caught_up: impl Fn(u16) -> bool) -> Option<&Members> {
+    pub(super) fn next_membership(&self, is_caught_up: impl Fn(u16) -> bool) -> Option<&Members> {
         let approved = self.pending.as_ref().filter(|change| change.approval == Approval::Approved && !mutant!(IgnoresEditedList));
         match approved {
             Some(change) => is_quorum(&change.members, |server| change.configured_on.contains(&server) && is_caught_up(server)),

@@ -37,11 +37,11 @@ pub(super) struct ParkedRequest {
 }
 
 impl ParkedRequest {
-    pub fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
+    pub(super) fn new(server: u16, boot: u32, shard: u16, record: Vec<u8>) -> ParkedRequest {
         ParkedRequest { server, boot, shard, record, is_large: false, crashes: 0 }
     }
 
-    pub fn submit(&self) -> SubmitRequest<'_> {
+    pub(super) fn submit(&self) -> SubmitRequest<'_> {
         let ToSequencer::Submit(submit) = ToSequencer::decode(&self.record) else { unreachable!("only submits are parked") };
         submit
     }
@@ -56,7 +56,7 @@ struct DeferredRequests {
 }
 
 impl ParkedRequests {
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         let size = |request: &ParkedRequest| request.record.len();
         assert_eq!(self.deferred.bytes, self.deferred.requests.iter().map(size).sum::<usize>());
         assert_eq!(self.bytes, self.deferred.bytes + self.requests.iter().map(size).sum::<usize>());
@@ -68,13 +68,13 @@ impl ParkedRequests {
         *self.by_server.entry(request.server).or_default() += request.record.len();
     }
 
-    pub fn push(&mut self, request: ParkedRequest) {
+    pub(super) fn push(&mut self, request: ParkedRequest) {
         self.count(&request);
         self.requests.push_back(request);
     }
 
     /// Defers the request that was popped last until [`ParkedRequests::recall`].
-    pub fn defer(&mut self, request: ParkedRequest) {
+    pub(super) fn defer(&mut self, request: ParkedRequest) {
         self.count(&request);
         self.deferred.bytes += request.record.len();
         self.deferred.sessions.insert(request.submit().session);
@@ -82,19 +82,19 @@ impl ParkedRequests {
     }
 
     /// Moves the deferred requests back to the front of the queue.
-    pub fn recall(&mut self) {
+    pub(super) fn recall(&mut self) {
         std::mem::take(&mut self.deferred).requests.into_iter().rev().for_each(|request| self.requests.push_front(request));
     }
 
-    pub fn has_deferred(&self, session: i64) -> bool {
+    pub(super) fn has_deferred(&self, session: i64) -> bool {
         self.deferred.sessions.contains(&session)
     }
 
-    pub fn deferred_bytes(&self) -> usize {
+    pub(super) fn deferred_bytes(&self) -> usize {
         self.deferred.bytes
     }
 
-    pub fn pop(&mut self) -> Option<ParkedRequest> {
+    pub(super) fn pop(&mut self) -> Option<ParkedRequest> {
         let request = self.requests.pop_front()?;
         self.bytes -= request.record.len();
         *self.by_server.entry(request.server).or_default() -= request.record.len();
@@ -102,19 +102,19 @@ impl ParkedRequests {
     }
 
     /// Puts `requests` at the front of the queue, keeping their order.
-    pub fn push_front(&mut self, requests: Vec<ParkedRequest>) {
+    pub(super) fn push_front(&mut self, requests: Vec<ParkedRequest>) {
         for request in requests.into_iter().rev() {
             self.count(&request);
             self.requests.push_front(request);
         }
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         *self = ParkedRequests::default();
     }
 
     /// Drops the requests of all other servers, which resubmit their own.
-    pub fn keep_only(&mut self, server: u16) {
+    pub(super) fn keep_only(&mut self, server: u16) {
         self.recall();
         self.requests.retain(|request| request.server == server);
         self.by_server.retain(|other, _| *other == server);
@@ -122,7 +122,7 @@ impl ParkedRequests {
     }
 
     /// Drops the requests of a disconnected server, which resubmits them itself.
-    pub fn forget(&mut self, server: u16) {
+    pub(super) fn forget(&mut self, server: u16) {
         if let Some(bytes) = self.by_server.remove(&server).filter(|bytes| *bytes > 0) {
             self.recall();
             self.requests.retain(|request| request.server != server);
@@ -131,16 +131,16 @@ impl ParkedRequests {
     }
 
     /// Returns whether no request is queued, ignoring deferred ones.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the bytes queued for one server.
-    pub fn bytes_of(&self, server: u16) -> usize {
+    pub(super) fn bytes_of(&self, server: u16) -> usize {
         self.by_server.get(&server).copied().unwrap_or(0)
     }
 }
@@ -180,57 +180,57 @@ pub(super) struct ForwardedRequests {
 }
 
 impl ForwardedRequests {
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         assert_eq!(self.bytes, self.requests.values().map(|request| request.record.len()).sum::<usize>());
     }
 
     /// Records a request, keyed by shard, connection and sequence number. All marks have the same number, so only a connection's last one
     /// is kept.
-    pub fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, ids: Option<Arc<Identities>>) {
+    pub(super) fn sent(&mut self, shard: u16, conn: u64, sequence: u32, record: Vec<u8>, ids: Option<Arc<Identities>>) {
         self.bytes += record.len();
         let request = ForwardedRequest { number: self.next_number, sequence, record, ids, crashes: 0 };
         self.bytes -= self.requests.insert((shard, conn, sequence), request).map_or(0, |replaced| replaced.record.len());
         self.next_number += 1;
     }
 
-    pub fn on_leader_crash(&mut self) {
+    pub(super) fn on_leader_crash(&mut self) {
         self.requests.values_mut().for_each(|request| request.crashes = request.crashes.saturating_add(1));
     }
 
     /// Carries the crash count of a resubmitted request over to its new entry.
-    pub fn inherit_crashes(&mut self, resubmitted: &ParkedRequest) {
+    pub(super) fn inherit_crashes(&mut self, resubmitted: &ParkedRequest) {
         if resubmitted.crashes > 0 {
             let SubmitRequest { conn, sequence, .. } = resubmitted.submit();
             self.requests.entry((resubmitted.shard, conn.0, sequence)).and_modify(|request| request.crashes = resubmitted.crashes);
         }
     }
 
-    pub fn has(&self, shard: u16, conn: u64, sequence: u32) -> bool {
+    pub(super) fn has(&self, shard: u16, conn: u64, sequence: u32) -> bool {
         self.requests.contains_key(&(shard, conn, sequence))
     }
 
     /// Removes a request. Returns false if it was not outstanding.
-    pub fn done(&mut self, shard: u16, conn: u64, sequence: u32) -> bool {
+    pub(super) fn done(&mut self, shard: u16, conn: u64, sequence: u32) -> bool {
         let request = self.requests.remove(&(shard, conn, sequence));
         self.bytes -= request.as_ref().map_or(0, |request| request.record.len());
         request.is_some()
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.requests.clear();
         self.bytes = 0;
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the size of the largest request, in linear time.
-    pub fn longest_bytes(&self) -> usize {
+    pub(super) fn longest_bytes(&self) -> usize {
         self.requests.values().map(|request| request.record.len()).max().unwrap_or(0)
     }
 }
@@ -245,7 +245,7 @@ pub(super) struct UndecidedRequests {
 
 impl UndecidedRequests {
     /// Takes over all forwarded requests after the leader is lost.
-    pub fn add(&mut self, forwarded: &mut ForwardedRequests) {
+    pub(super) fn add(&mut self, forwarded: &mut ForwardedRequests) {
         let mut requests: Vec<_> = forwarded.requests.drain().collect();
         forwarded.bytes = 0;
         requests.sort_unstable_by_key(|(_, sent)| sent.number);
@@ -254,26 +254,26 @@ impl UndecidedRequests {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_conn.is_empty()
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.by_conn.clear();
     }
 
-    pub fn has_any_of(&self, shard: u16, conn: u64) -> bool {
+    pub(super) fn has_any_of(&self, shard: u16, conn: u64) -> bool {
         self.by_conn.contains_key(&(shard, conn))
     }
 
     /// Whether a request has been resent as often as it may be.
-    pub fn has_exhausted_resends(&self) -> bool {
+    pub(super) fn has_exhausted_resends(&self) -> bool {
         self.by_conn.values().flatten().any(|request| request.crashes > RESENDS_MAX)
     }
 
     /// Resolves a request that was found in the history. Returns the sequence numbers and records of the connection's earlier requests: the
     /// old leader responded to them without a transaction, and those responses were lost.
-    pub fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
+    pub(super) fn found(&mut self, shard: u16, conn: u64, sequence: u32) -> Vec<(u32, Vec<u8>)> {
         let Some(requests) = self.by_conn.get_mut(&(shard, conn)) else { return Vec::new() };
         let Some(at) = requests.iter().position(|sent| sent.sequence == sequence) else { return Vec::new() };
         // A transaction without a request may be an earlier mark or a session's upgrade, so it says nothing about other requests.
@@ -286,7 +286,7 @@ impl UndecidedRequests {
     }
 
     /// Takes the remaining requests, in their original order. Call once the new leader's history is known not to contain them.
-    pub fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
+    pub(super) fn take(&mut self, server: u16, boot: u32, version: u16) -> Vec<ParkedRequest> {
         let requests = self.by_conn.drain().flat_map(|((shard, _), requests)| requests.into_iter().map(move |sent| (shard, sent)));
         let mut requests: Vec<(u16, ForwardedRequest)> = requests.collect();
         requests.sort_unstable_by_key(|(_, sent)| sent.number);

@@ -46,12 +46,12 @@ pub(super) struct ActionQueue {
 }
 
 impl ActionQueue {
-    pub fn push(&mut self, action: ShardAction) {
+    pub(super) fn push(&mut self, action: ShardAction) {
         self.actions.push_back(action);
     }
 
     /// Schedules a flush if the connection needs one.
-    pub fn queue_flush(&mut self, conn: &mut ClientConn) {
+    pub(super) fn queue_flush(&mut self, conn: &mut ClientConn) {
         if !conn.wants_flush() {
             return;
         }
@@ -63,7 +63,7 @@ impl ActionQueue {
         }
     }
 
-    pub fn pop(&mut self, conns: &mut ConnectionTable) -> Option<ShardAction> {
+    pub(super) fn pop(&mut self, conns: &mut ConnectionTable) -> Option<ShardAction> {
         self.actions.pop_front().or_else(|| self.next_event_flush(conns))
     }
 
@@ -84,16 +84,16 @@ impl ActionQueue {
     }
 
     /// Returns the number of connections that wait for a low-priority flush.
-    pub fn event_flushes(&self) -> usize {
+    pub(super) fn event_flushes(&self) -> usize {
         self.event_flushes.len()
     }
 
-    pub fn has_event_flushes(&self) -> bool {
+    pub(super) fn has_event_flushes(&self) -> bool {
         !self.event_flushes.is_empty()
     }
 
     /// Keeps the buffer of a completed flush for reuse.
-    pub fn recycle_output(&mut self, mut buffer: Vec<u8>) {
+    pub(super) fn recycle_output(&mut self, mut buffer: Vec<u8>) {
         let bytes_max = if self.spare_outputs.len() < LARGE_SPARES_MAX { CHUNK_BYTES } else { SMALL_SPARE_BYTES_MAX };
         if self.spare_outputs.len() < EVENT_FLUSHES_PER_ITERATION && buffer.capacity() <= bytes_max {
             buffer.clear();
@@ -102,7 +102,7 @@ impl ActionQueue {
     }
 
     /// Gives the connection a recycled output buffer if it has none.
-    pub fn attach_output(&mut self, conn: &mut ClientConn) {
+    pub(super) fn attach_output(&mut self, conn: &mut ClientConn) {
         if conn.output.capacity() == 0 {
             conn.output = self.spare_outputs.pop().unwrap_or_default();
             if let Some(next) = self.spare_outputs.last() {

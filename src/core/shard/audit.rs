@@ -34,12 +34,12 @@ const DENIED_LINES_BYTES_MAX: usize = 1 << 20;
 pub(super) struct DeniedReads(Option<Vec<(i32, String)>>);
 
 impl DeniedReads {
-    pub fn new(is_audited: bool) -> DeniedReads {
+    pub(super) fn new(is_audited: bool) -> DeniedReads {
         DeniedReads(is_audited.then(Vec::new))
     }
 
     #[cold]
-    pub fn push(&mut self, op: i32, path: &str) {
+    pub(super) fn push(&mut self, op: i32, path: &str) {
         self.0.iter_mut().for_each(|reads| reads.push((op, path.to_owned())));
     }
 }
@@ -72,17 +72,17 @@ pub(super) struct ShardAuditLog {
 }
 
 impl ShardAuditLog {
-    pub fn new(server_user: Option<String>) -> ShardAuditLog {
+    pub(super) fn new(server_user: Option<String>) -> ShardAuditLog {
         ShardAuditLog { in_flight: IdMap::default(), next_scan_ms: 0, lines: String::new(), omitted: 0, server_user }
     }
 
     /// Callers check this before they report a request or a transaction.
-    pub fn is_enabled(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.server_user.is_some()
     }
 
     /// Takes the newline-terminated lines produced since the last call.
-    pub fn take_lines(&mut self) -> String {
+    pub(super) fn take_lines(&mut self) -> String {
         if self.omitted > 0 {
             let count = format!("\tcount={}", std::mem::take(&mut self.omitted));
             self.line(&format!("user={}\toperation=deniedReadsOmitted", self.server_user()), None, &count, "failure");
@@ -91,7 +91,7 @@ impl ShardAuditLog {
     }
 
     /// Records a request that is submitted to the pipeline.
-    pub fn on_submitted(&mut self, conn: &ClientConn, sequence: u32, op: i32, body: &[u8], now_ms: u64) {
+    pub(super) fn on_submitted(&mut self, conn: &ClientConn, sequence: u32, op: i32, body: &[u8], now_ms: u64) {
         if now_ms >= self.next_scan_ms {
             self.next_scan_ms = now_ms + SCAN_INTERVAL_MS;
             let lost: Vec<AuditedRequest> =
@@ -110,7 +110,7 @@ impl ShardAuditLog {
     }
 
     /// Logs the outcome of a request whose transaction has been applied.
-    pub fn on_applied(&mut self, conn: ConnId, sequence: u32, op: &ArchivedOp<'_>, results: &[OpResult]) {
+    pub(super) fn on_applied(&mut self, conn: ConnId, sequence: u32, op: &ArchivedOp<'_>, results: &[OpResult]) {
         let Some(audited) = self.in_flight.remove(&(conn, sequence)) else { return };
         match op {
             ArchivedOp::Change(change) => self.report(&audited, Some(std::slice::from_ref(change)), "success"),
@@ -122,7 +122,7 @@ impl ShardAuditLog {
     }
 
     /// Logs the outcome of a request that has no transaction.
-    pub fn on_answered(&mut self, conn: ConnId, sequence: u32, response: SequencerResponse) {
+    pub(super) fn on_answered(&mut self, conn: ConnId, sequence: u32, response: SequencerResponse) {
         let result = match response {
             SequencerResponse::Synced => "success",
             SequencerResponse::Refused { .. } => "failure",
@@ -149,7 +149,7 @@ impl ShardAuditLog {
     }
 
     /// Logs a denied operation that names no node.
-    pub fn on_denied(&mut self, conn: &ClientConn, operation: &str) {
+    pub(super) fn on_denied(&mut self, conn: &ClientConn, operation: &str) {
         self.log_failure(conn, operation, None);
     }
 
@@ -160,7 +160,7 @@ impl ShardAuditLog {
     }
 
     #[inline]
-    pub fn on_denied_reads(&mut self, conn: &ClientConn, denied: DeniedReads) {
+    pub(super) fn on_denied_reads(&mut self, conn: &ClientConn, denied: DeniedReads) {
         let Some(reads) = denied.0 else { return };
         for (op, path) in reads {
             let operation = match Operation::of(op) {
@@ -176,7 +176,7 @@ impl ShardAuditLog {
     }
 
     #[cold]
-    pub fn on_denied_read(&mut self, conn: &ClientConn, operation: &str, path: &str) {
+    pub(super) fn on_denied_read(&mut self, conn: &ClientConn, operation: &str, path: &str) {
         if self.lines.len() < DENIED_LINES_BYTES_MAX {
             self.log_failure(conn, operation, Some(path));
         } else {
@@ -185,7 +185,7 @@ impl ShardAuditLog {
     }
 
     /// Logs the deletion of an ephemeral node whose session has ended.
-    pub fn on_ephemeral_deleted(&mut self, session: i64, path: &str) {
+    pub(super) fn on_ephemeral_deleted(&mut self, session: i64, path: &str) {
         let server_fields = format!("session=0x{session:x}\tuser={}", self.server_user());
         self.line(&format!("{server_fields}\toperation=ephemeralZNodeDeletionOnSessionCloseOrExpire"), Some(path), "", "success");
     }

@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 /// Maximum size of a chunk.
-pub const CHUNK_BYTES: usize = 256 << 10;
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
 
 /// Bytes to send, or `None` for a placeholder.
-pub type OutputPart = Option<Vec<u8>>;
+pub(super) type OutputPart = Option<Vec<u8>>;
 
 /// The queued output of one connection.
 #[derive(Default)]

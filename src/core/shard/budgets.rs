@@ -63,13 +63,13 @@ impl Budget {
     }
 
     /// Returns what the other shards leave of the budget.
-    pub fn available(&self) -> u64 {
+    pub(super) fn available(&self) -> u64 {
         self.total.saturating_sub(self.elsewhere)
     }
 
     /// Returns what this shard may keep if the server must close connections to get down to `target`. A shard below an even share among
     /// those that use the budget closes none, so that its clients do not pay for those of another.
-    pub fn retained(&self, target: u64) -> u64 {
+    pub(super) fn retained(&self, target: u64) -> u64 {
         target.saturating_sub(self.elsewhere).max(target / (self.other_shards + 1))
     }
 }
@@ -84,13 +84,13 @@ pub(super) struct ShardBudgets {
 
 impl ShardBudgets {
     /// `totals` are the limits of the whole server.
-    pub fn new(shared: Arc<SharedBudgets>, totals: &ShardLimits) -> ShardBudgets {
+    pub(super) fn new(shared: Arc<SharedBudgets>, totals: &ShardLimits) -> ShardBudgets {
         let [unparsed, queued, watches] = [totals.unparsed_bytes_max, totals.queued_bytes_max, totals.watch_bytes_max].map(Budget::new);
         ShardBudgets { shared, unparsed, queued, watches }
     }
 
     /// Publishes this shard's usage. Returns whether that of the other shards has changed.
-    pub fn exchange(&mut self, unparsed_bytes: u64, queued_bytes: u64, watch_bytes: u64) -> bool {
+    pub(super) fn exchange(&mut self, unparsed_bytes: u64, queued_bytes: u64, watch_bytes: u64) -> bool {
         self.unparsed.exchange(&self.shared.unparsed, unparsed_bytes)
             | self.queued.exchange(&self.shared.queued, queued_bytes)
             | self.watches.exchange(&self.shared.watches, watch_bytes)
@@ -106,15 +106,15 @@ pub(super) struct SessionAddresses {
 }
 
 impl SessionAddresses {
-    pub fn count(&self, address: IpAddr) -> usize {
+    pub(super) fn count(&self, address: IpAddr) -> usize {
         self.counts.get(&address).copied().unwrap_or(0)
     }
 
-    pub fn increment(&mut self, address: IpAddr) {
+    pub(super) fn increment(&mut self, address: IpAddr) {
         *self.counts.entry(address).or_default() += 1;
     }
 
-    pub fn decrement(&mut self, address: IpAddr) {
+    pub(super) fn decrement(&mut self, address: IpAddr) {
         let count = self.counts.get_mut(&address).expect("every session is counted");
         *count -= 1;
         if *count == 0 {
@@ -122,17 +122,17 @@ impl SessionAddresses {
         }
     }
 
-    pub fn insert(&mut self, session: i64, address: IpAddr) {
+    pub(super) fn insert(&mut self, session: i64, address: IpAddr) {
         self.increment(address);
         self.addresses.insert(session, address).into_iter().for_each(|previous| self.decrement(previous));
     }
 
-    pub fn remove(&mut self, session: i64) {
+    pub(super) fn remove(&mut self, session: i64) {
         self.addresses.remove(&session).into_iter().for_each(|address| self.decrement(address));
     }
 
     /// Returns the number of sessions that are being created.
-    pub fn creating(&self) -> usize {
+    pub(super) fn creating(&self) -> usize {
         self.counts.values().sum::<usize>() - self.addresses.len()
     }
 }

@@ -45,7 +45,7 @@ impl LimitLogThrottle {
         Some(std::mem::take(skipped))
     }
 
-    pub fn log(&mut self, limit: ClientLimit, peer: SocketAddr, now_ms: u64, message: impl FnOnce() -> String) {
+    pub(super) fn log(&mut self, limit: ClientLimit, peer: SocketAddr, now_ms: u64, message: impl FnOnce() -> String) {
         let Some(skipped) = self.due(limit, now_ms) else { return };
         let suppressed = (skipped > 0).then_some(skipped);
         match limit {

@@ -36,7 +36,7 @@ pub(super) struct ConnectionTable {
 }
 
 impl ConnectionTable {
-    pub fn insert(&mut self, peer: SocketAddr, entropy: [u8; 16], now_ms: u64) -> ConnId {
+    pub(super) fn insert(&mut self, peer: SocketAddr, entropy: [u8; 16], now_ms: u64) -> ConnId {
         let id = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
             ConnId::new(self.slots.len() as u32 - 1, 0)
@@ -46,86 +46,86 @@ impl ConnectionTable {
     }
 
     /// Frees the slot of a connection that is checked out.
-    pub fn release(&mut self, id: ConnId) {
+    pub(super) fn release(&mut self, id: ConnId) {
         assert!(self.slots[id.slot()].is_none(), "{id:?} is still in the table");
         self.free.push(ConnId(id.0.wrapping_add(ConnId::new(0, 1).0)));
     }
 
     #[inline]
-    pub fn check_out(&mut self, id: ConnId) -> Option<Box<ClientConn>> {
+    pub(super) fn check_out(&mut self, id: ConnId) -> Option<Box<ClientConn>> {
         let conn = self.slots.get_mut(id.slot())?.take_if(|conn| conn.id == id)?;
         self.usage.update(&conn, |total, own| total - own);
         Some(conn)
     }
 
     #[inline]
-    pub fn check_in(&mut self, conn: Box<ClientConn>) {
+    pub(super) fn check_in(&mut self, conn: Box<ClientConn>) {
         self.usage.update(&conn, |total, own| total + own);
         let slot = &mut self.slots[conn.id.slot()];
         debug_assert!(slot.is_none());
         *slot = Some(conn);
     }
 
-    pub fn get(&self, id: ConnId) -> Option<&ClientConn> {
+    pub(super) fn get(&self, id: ConnId) -> Option<&ClientConn> {
         self.slots.get(id.slot())?.as_deref().filter(|conn| conn.id == id)
     }
 
     /// Starts loading a connection that is about to be used into the CPU cache.
     #[inline]
-    pub fn prefetch(&self, id: ConnId) {
+    pub(super) fn prefetch(&self, id: ConnId) {
         self.slots.get(id.slot()).into_iter().flatten().for_each(|conn| prefetch::value::<ClientConn>(conn));
     }
 
     /// Borrows a connection in place, for changes that do not affect its usage.
-    pub fn get_mut(&mut self, id: ConnId) -> Option<&mut ClientConn> {
+    pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut ClientConn> {
         self.slots.get_mut(id.slot())?.as_deref_mut().filter(|conn| conn.id == id)
     }
 
     /// Takes a connection's next bytes to send.
     #[inline]
-    pub fn take_output(&mut self, id: ConnId) -> Vec<u8> {
+    pub(super) fn take_output(&mut self, id: ConnId) -> Vec<u8> {
         let Some(conn) = self.get_mut(id) else { return Vec::new() };
         let (before, output, after) = (conn.unsent(), conn.take_output(), conn.unsent());
         self.usage.queued_bytes = self.usage.queued_bytes + after as u64 - before as u64;
         output
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &ClientConn> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ClientConn> {
         self.slots.iter().flatten().map(|conn| &**conn)
     }
 
-    pub fn id_in_slot(&self, slot: usize) -> Option<ConnId> {
+    pub(super) fn id_in_slot(&self, slot: usize) -> Option<ConnId> {
         self.slots[slot].as_ref().map(|conn| conn.id)
     }
 
-    pub fn slot_count(&self) -> usize {
+    pub(super) fn slot_count(&self) -> usize {
         self.slots.len()
     }
 
     /// Returns the number of connections, including those checked out.
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.slots.len() - self.free.len()
     }
 
-    pub fn usage(&self) -> &ConnectionUsage {
+    pub(super) fn usage(&self) -> &ConnectionUsage {
         &self.usage
     }
 
     /// Returns the total queued bytes, including those of `conn`, which is checked out.
-    pub fn queued_bytes_with(&self, conn: &ClientConn) -> u64 {
+    pub(super) fn queued_bytes_with(&self, conn: &ClientConn) -> u64 {
         self.usage.queued_bytes + conn.queued() as u64
     }
 
     /// Returns the connection that holds the most bytes and is not closing, in linear time.
-    pub fn largest(&self, bytes: fn(&ClientConn) -> usize) -> Option<(usize, ConnId)> {
+    pub(super) fn largest(&self, bytes: fn(&ClientConn) -> usize) -> Option<(usize, ConnId)> {
         self.iter().filter(|conn| conn.phase != ConnPhase::Closing).map(|conn| (bytes(conn), conn.id)).max()
     }
 
-    pub fn reset_stats(&mut self) {
+    pub(super) fn reset_stats(&mut self) {
         self.slots.iter_mut().flatten().for_each(|conn| conn.figures = ConnStats::default());
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         assert_eq!(self.iter().count(), self.count(), "a connection is still checked out");
         let mut sum = ConnectionUsage::default();
         self.iter().for_each(|conn| sum.update(conn, |total, own| total + own));

@@ -33,7 +33,7 @@ pub(super) struct FeedPaths {
 
 impl FeedPaths {
     /// Drops the paths that others include.
-    pub fn new(requested: &[&str], is_recursive: bool) -> FeedPaths {
+    pub(super) fn new(requested: &[&str], is_recursive: bool) -> FeedPaths {
         let is_included = |path: &str| is_recursive && requested.iter().any(|other| *other != path && path::is_within(path, other));
         let mut paths: Vec<&str> = requested.iter().copied().filter(|path| !is_included(path)).collect();
         paths.sort_unstable();
@@ -47,12 +47,12 @@ impl FeedPaths {
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
         self.several.iter().map(|path| &**path).chain(self.several.is_empty().then_some(&*self.top))
     }
 
     /// Returns the path through which the consumer follows a node.
-    pub fn above(&self, changed: &str) -> Option<&str> {
+    pub(super) fn above(&self, changed: &str) -> Option<&str> {
         self.iter().find(|path| if self.is_recursive { path::is_within(changed, path) } else { changed == *path })
     }
 
@@ -70,24 +70,24 @@ pub(super) struct FeedMarks {
 }
 
 impl FeedMarks {
-    pub fn on_batch(&mut self, batch: &ChangeBatch, now_ms: u64) {
+    pub(super) fn on_batch(&mut self, batch: &ChangeBatch, now_ms: u64) {
         if batch.has_feed_mark {
             self.on_mark(now_ms);
         }
         self.has_changes_since |= !batch.changes.is_empty();
     }
 
-    pub fn on_mark(&mut self, now_ms: u64) {
+    pub(super) fn on_mark(&mut self, now_ms: u64) {
         *self = FeedMarks { last_ms: Some(now_ms), has_changes_since: false };
     }
 
     /// Whether a feed that starts now logs a mark.
-    pub fn is_stale(&self, now_ms: u64) -> bool {
+    pub(super) fn is_stale(&self, now_ms: u64) -> bool {
         self.last_ms.is_none_or(|last_ms| now_ms >= last_ms + MARK_EVERY_MS)
     }
 
     /// Whether a running feed does. An idle ensemble stays idle.
-    pub fn is_due(&self, now_ms: u64) -> bool {
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.has_changes_since && self.is_stale(now_ms)
     }
 }
@@ -109,7 +109,7 @@ pub(super) struct Consumer {
 }
 
 impl Consumer {
-    pub fn is_progress_due(&self, zxid: Zxid, now_ms: u64) -> bool {
+    pub(super) fn is_progress_due(&self, zxid: Zxid, now_ms: u64) -> bool {
         self.reported.is_none_or(|reported| reported != zxid && now_ms >= self.sent_ms + self.progress_ms)
     }
 }
@@ -144,26 +144,26 @@ fn prefetch_consumer(by_conn: &[Option<Box<(ConnId, Consumer)>>], id: ConnId) {
 }
 
 impl Consumers {
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_path.is_empty()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ConnId, &Consumer)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ConnId, &Consumer)> {
         self.by_conn.iter().flatten().map(|entry| (entry.0, &entry.1))
     }
 
-    pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Consumer> {
+    pub(super) fn get_mut(&mut self, id: ConnId) -> Option<&mut Consumer> {
         find(&mut self.by_conn, id)
     }
 
     /// Starts loading a consumer that is about to run into the CPU cache.
     #[inline]
-    pub fn prefetch(&self, id: ConnId) {
+    pub(super) fn prefetch(&self, id: ConnId) {
         prefetch_consumer(&self.by_conn, id);
     }
 
     /// Adds a consumer that is not idle to a connection that has none.
-    pub fn insert(&mut self, id: ConnId, mut consumer: Consumer) {
+    pub(super) fn insert(&mut self, id: ConnId, mut consumer: Consumer) {
         let of_path = self.by_path.entry(consumer.paths.top);
         consumer.paths.top = of_path.key().clone();
         of_path.or_default().count += 1;
@@ -172,7 +172,7 @@ impl Consumers {
     }
 
     /// Returns whether the connection had a consumer.
-    pub fn remove(&mut self, id: ConnId) -> bool {
+    pub(super) fn remove(&mut self, id: ConnId) -> bool {
         let Some(entry) = self.by_conn.get_mut(id.slot()).and_then(|entry| entry.take_if(|entry| entry.0 == id)) else { return false };
         let (_, consumer) = *entry;
         let of_path = self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted");
@@ -188,7 +188,7 @@ impl Consumers {
     }
 
     /// Lists a consumer that has caught up.
-    pub fn set_idle(&mut self, id: ConnId) {
+    pub(super) fn set_idle(&mut self, id: ConnId) {
         let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle) else { return };
         consumer.is_idle = true;
         self.idle_count += 1;
@@ -196,7 +196,7 @@ impl Consumers {
     }
 
     /// Wakes the idle consumers that a batch may concern. `start`: the position before it. `batch` is `None` if it was not recorded.
-    pub fn on_batch(&mut self, batch: Option<&ChangeBatch>, start: FeedPosition, readers: &mut ReaderQueue) {
+    pub(super) fn on_batch(&mut self, batch: Option<&ChangeBatch>, start: FeedPosition, readers: &mut ReaderQueue) {
         let Consumers { by_conn, by_path, idle_count, .. } = self;
         let mut wake = |idle: &mut Vec<ConnId>| {
             let count = idle.len();
@@ -238,15 +238,15 @@ impl Consumers {
         }
     }
 
-    pub fn count_changes_sent(&mut self, changes: u64) {
+    pub(super) fn count_changes_sent(&mut self, changes: u64) {
         self.changes_sent += changes;
     }
 
-    pub fn take_changes_sent(&mut self) -> u64 {
+    pub(super) fn take_changes_sent(&mut self) -> u64 {
         std::mem::take(&mut self.changes_sent)
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         let listed: usize = self.by_path.values().flat_map(|of_path| &of_path.idle).map(Vec::len).sum();
         let idle = self.iter().filter(|(_, consumer)| consumer.is_idle).count();
         assert_eq!((listed, idle), (self.idle_count, self.idle_count), "idle consumers");

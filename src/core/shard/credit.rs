@@ -43,12 +43,12 @@ pub(super) struct CreditAccount {
 }
 
 impl CreditAccount {
-    pub fn new(pool: Arc<CreditPool>) -> CreditAccount {
+    pub(super) fn new(pool: Arc<CreditPool>) -> CreditAccount {
         CreditAccount { pool, ..CreditAccount::default() }
     }
 
     /// Returns whether a write of this cost may be submitted now. If not, the shard joins the queue.
-    pub fn covers(&mut self, cost: u64, now_us: u64) -> bool {
+    pub(super) fn covers(&mut self, cost: u64, now_us: u64) -> bool {
         if cost >= ORDERED_WORK_MAX {
             return self.has_slot(cost, now_us);
         }
@@ -76,7 +76,7 @@ impl CreditAccount {
     }
 
     /// Spends the credit for a write that `covers` allowed.
-    pub fn spend(&mut self, cost: u64) {
+    pub(super) fn spend(&mut self, cost: u64) {
         if cost >= ORDERED_WORK_MAX {
             self.slot_start_us = None;
         } else {
@@ -85,12 +85,12 @@ impl CreditAccount {
     }
 
     /// Records the completion of any write. Writes complete roughly in order, so it hardly matters which of them used credit.
-    pub fn on_completed(&mut self, cost: u64) {
+    pub(super) fn on_completed(&mut self, cost: u64) {
         self.in_flight = self.in_flight.saturating_sub(cost);
     }
 
     /// Borrows enough for any waiting write, if this shard is first in the queue and the pool has capacity.
-    pub fn claim(&mut self) {
+    pub(super) fn claim(&mut self) {
         let Some(ticket) = self.ticket else { return };
         self.return_unused();
         if self.borrow(ticket, ORDERED_WORK_MAX) {
@@ -100,7 +100,7 @@ impl CreditAccount {
     }
 
     /// Returns all credit that is not in flight to the pool.
-    pub fn return_unused(&mut self) {
+    pub(super) fn return_unused(&mut self) {
         if self.borrowed > self.in_flight {
             self.pool.lent.fetch_sub(self.borrowed - self.in_flight, Relaxed);
             (self.borrowed, self.unspent) = (self.in_flight, 0);
@@ -109,11 +109,11 @@ impl CreditAccount {
 
     /// Returns whether the shard holds a ticket. If so it must not sleep for long, even if its writer is gone: other shards queue behind
     /// it.
-    pub fn has_ticket(&self) -> bool {
+    pub(super) fn has_ticket(&self) -> bool {
         self.ticket.is_some()
     }
 
-    pub fn in_flight(&self) -> u64 {
+    pub(super) fn in_flight(&self) -> u64 {
         self.in_flight
     }
 }

@@ -23,34 +23,34 @@ pub(super) struct Handshakes {
 }
 
 impl Handshakes {
-    pub fn set_deadline(&mut self, id: ConnId, deadline_ms: u64) {
+    pub(super) fn set_deadline(&mut self, id: ConnId, deadline_ms: u64) {
         self.deadlines.push_back((deadline_ms, id));
     }
 
     /// Pops a connection whose deadline has passed. It may have completed its handshake or closed.
-    pub fn pop_expired(&mut self, now_ms: u64) -> Option<ConnId> {
+    pub(super) fn pop_expired(&mut self, now_ms: u64) -> Option<ConnId> {
         self.deadlines.pop_front_if(|(deadline_ms, _)| *deadline_ms <= now_ms).map(|(_, id)| id)
     }
 
-    pub fn park(&mut self, id: ConnId, until_applied: Zxid) {
+    pub(super) fn park(&mut self, id: ConnId, until_applied: Zxid) {
         self.parked.push((until_applied, id));
     }
 
-    pub fn can_unpark(&self, applied: Zxid) -> bool {
+    pub(super) fn can_unpark(&self, applied: Zxid) -> bool {
         self.parked.iter().any(|(zxid, _)| *zxid <= applied)
     }
 
-    pub fn take_parked(&mut self) -> Vec<(Zxid, ConnId)> {
+    pub(super) fn take_parked(&mut self) -> Vec<(Zxid, ConnId)> {
         std::mem::take(&mut self.parked)
     }
 
     /// Returns whether a handshake may be submitted now.
-    pub fn may_attach(&self, is_new: bool) -> bool {
+    pub(super) fn may_attach(&self, is_new: bool) -> bool {
         self.attaching < ATTACHING_MAX && !(is_new && self.resuming > RESUMING_MANY)
     }
 
     /// `session` is 0 for a new session.
-    pub fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64) {
+    pub(super) fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64) {
         assert!(matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Parked { .. }), "handshake in phase {:?}", conn.phase);
         (conn.phase, conn.session) = (ConnPhase::Attaching, session);
         self.attaching += 1;
@@ -58,14 +58,14 @@ impl Handshakes {
     }
 
     /// Moves the connection to `phase`, which ends its handshake if that is in the pipeline.
-    pub fn finish(&mut self, conn: &mut ClientConn, phase: ConnPhase) {
+    pub(super) fn finish(&mut self, conn: &mut ClientConn, phase: ConnPhase) {
         if std::mem::replace(&mut conn.phase, phase) == ConnPhase::Attaching {
             self.attaching -= 1;
             self.resuming -= usize::from(conn.session != 0);
         }
     }
 
-    pub fn assert_invariants(&self, conns: &ConnectionTable) {
+    pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         let attaching = || conns.iter().filter(|conn| conn.phase == ConnPhase::Attaching);
         assert_eq!((self.attaching, self.resuming), (attaching().count(), attaching().filter(|conn| conn.session != 0).count()));
     }

@@ -68,13 +68,18 @@ pub(super) struct LongReads {
 
 impl LongReads {
     /// Queues a long read. The connection executes nothing more until its response is ready.
-    pub fn push(&mut self, conn: &mut ClientConn, frame: &[u8], ids: Rc<Identities>, at_us: u64, view: Arc<TreeView>) {
+    pub(super) fn push(&mut self, conn: &mut ClientConn, frame: &[u8], ids: Rc<Identities>, at_us: u64, view: Arc<TreeView>) {
         conn.append(None);
         self.waiting.push_back((LongReadRequest { conn: conn.id, frame: frame.into(), ids, at_us }, view));
     }
 
     /// Starts the next read, unless one is in flight.
-    pub fn start_next(&mut self, config: &Arc<ShardConfig>, keeper: &Arc<KeeperProfile>, conns: &ConnectionTable) -> Option<LongRead> {
+    pub(super) fn start_next(
+        &mut self,
+        config: &Arc<ShardConfig>,
+        keeper: &Arc<KeeperProfile>,
+        conns: &ConnectionTable,
+    ) -> Option<LongRead> {
         let (request, view) = self.waiting.pop_front_if(|_| self.in_flight.is_none())?;
         let ClientConn { session, of_keeper, .. } = *conns.get(request.conn).expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
@@ -82,17 +87,17 @@ impl LongReads {
         Some(LongRead { config, keeper, view, frame: frame.clone(), ids: ids.list().to_vec(), session, of_keeper })
     }
 
-    pub fn finish(&mut self) -> LongReadRequest {
+    pub(super) fn finish(&mut self) -> LongReadRequest {
         self.in_flight.take().expect("a long read is in flight")
     }
 
     /// Drops the queued reads of a closed connection.
-    pub fn cancel(&mut self, conn: ConnId) {
+    pub(super) fn cancel(&mut self, conn: ConnId) {
         self.waiting.retain(|(request, _)| request.conn != conn);
     }
 
     /// Returns the connections that wait for a long read.
-    pub fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
+    pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
         self.waiting.iter().map(|(request, _)| request).chain(&self.in_flight).map(|request| request.conn)
     }
 }

@@ -119,25 +119,25 @@ pub(super) struct ShardMetrics {
 }
 
 impl ShardMetrics {
-    pub fn begin_iteration(&mut self, now_us: u64) {
+    pub(super) fn begin_iteration(&mut self, now_us: u64) {
         self.now_us = now_us;
     }
 
-    pub fn has_unsent_responses(&self) -> bool {
+    pub(super) fn has_unsent_responses(&self) -> bool {
         self.meter.has_unsent() || self.sampler.is_open()
     }
 
-    pub fn end_iteration(&mut self, now_us: u64) {
+    pub(super) fn end_iteration(&mut self, now_us: u64) {
         self.meter.sent(now_us.saturating_sub(self.now_us));
         self.sampler.sent(now_us);
     }
 
-    pub fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
+    pub(super) fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
         self.sampler.drain()
     }
 
     /// Counts that the client at `peer` hit a limit, and logs it unless that limit was logged within the last second.
-    pub fn on_limit(&mut self, limit: ClientLimit, peer: SocketAddr, message: impl FnOnce() -> String) {
+    pub(super) fn on_limit(&mut self, limit: ClientLimit, peer: SocketAddr, message: impl FnOnce() -> String) {
         let stats = &mut self.stats;
         match limit {
             ClientLimit::Connections => stats.connections_rejected += 1,
@@ -159,7 +159,7 @@ impl ShardMetrics {
     /// Offers a completed read or submitted write to the sampler. `at_us`: its arrival time. `work`: its cost, excluding that of receiving
     /// it.
     #[inline]
-    pub fn sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
+    pub(super) fn sample(&mut self, conn: &ClientConn, ids: &Identities, frame: &[u8], reply_bytes: usize, work: u64, at_us: u64) {
         let work = REQUEST + frame.len() as u64 + work;
         if COUNTS && !self.sampler.skips(work) {
             self.record_sample(conn, ids, frame, reply_bytes, work, at_us);
@@ -189,7 +189,7 @@ impl ShardMetrics {
 
     /// Keeps a completed write if it is among the slowest. `path` is only called then.
     #[inline]
-    pub fn sample_write<'a>(
+    pub(super) fn sample_write<'a>(
         &mut self,
         conn: &ClientConn,
         write: &SubmittedRequest,
@@ -207,21 +207,21 @@ impl ShardMetrics {
         SlowRequest { came_us, batch: None, turn_us: self.now_us, left_us: 0, work, address, session, operation, path }
     }
 
-    pub fn on_received(&mut self, requests: u64, bytes: usize) {
+    pub(super) fn on_received(&mut self, requests: u64, bytes: usize) {
         if COUNTS {
             self.stats.received += requests;
             self.stats.bytes_received += bytes as u64;
         }
     }
 
-    pub fn on_output(&mut self, bytes: usize) {
+    pub(super) fn on_output(&mut self, bytes: usize) {
         if COUNTS && bytes > 0 {
             self.stats.response_bytes += bytes as u64;
             self.stats.response_sizes.record(bytes as u64);
         }
     }
 
-    pub fn on_watch_event(&mut self, event: PendingWatchEvent<'_>) {
+    pub(super) fn on_watch_event(&mut self, event: PendingWatchEvent<'_>) {
         self.stats.watch_bytes += event.frame.len() as u64;
         // Event types are numbered from 1.
         self.stats.events[(event.kind - 1) as usize % 4] += 1;
@@ -230,7 +230,7 @@ impl ShardMetrics {
 
     /// Records the response to a request that arrived at `at_us`.
     #[inline(always)]
-    pub fn on_response(&mut self, conn: &mut ClientConn, xid: i32, op: i32, zxid: Zxid, at_us: u64) {
+    pub(super) fn on_response(&mut self, conn: &mut ClientConn, xid: i32, op: i32, zxid: Zxid, at_us: u64) {
         if !COUNTS {
             return;
         }

@@ -95,19 +95,19 @@ pub(super) struct ReaderQueue {
 
 impl ReaderQueue {
     /// Whether the reader waits for its client to take output.
-    pub fn is_blocked(&self, reader: Reader) -> bool {
+    pub(super) fn is_blocked(&self, reader: Reader) -> bool {
         self.blocked.contains(&reader)
     }
 
-    pub fn wake(&mut self, reader: Reader) {
+    pub(super) fn wake(&mut self, reader: Reader) {
         self.ready.insert(reader);
     }
 
-    pub fn has_ready(&self) -> bool {
+    pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    pub fn cancel(&mut self, reader: Reader) {
+    pub(super) fn cancel(&mut self, reader: Reader) {
         self.ready.remove(reader);
         self.blocked.remove(&reader);
         self.fetching.remove(&reader);

@@ -86,7 +86,7 @@ pub(super) struct Replays {
 }
 
 impl Replays {
-    pub fn on_batch(&mut self, batch: &ChangeBatch, sessions: &SessionTable) {
+    pub(super) fn on_batch(&mut self, batch: &ChangeBatch, sessions: &SessionTable) {
         if batch.marks.is_empty() || !batch.changes.is_empty() {
             self.last_activity = batch.end.zxid;
         }
@@ -96,31 +96,31 @@ impl Replays {
         }
     }
 
-    pub fn on_session_ended(&mut self, session: i64) {
+    pub(super) fn on_session_ended(&mut self, session: i64) {
         self.watermarks.remove(session);
     }
 
     /// Drops the watermarks when sessions may have ended without a transaction.
-    pub fn on_tree_replaced(&mut self) {
+    pub(super) fn on_tree_replaced(&mut self) {
         self.watermarks = Watermarks::default();
     }
 
-    pub fn add_watcher(&mut self, id: ConnId) {
+    pub(super) fn add_watcher(&mut self, id: ConnId) {
         self.watchers.entry(id).or_insert(Confirmation::Start);
     }
 
     /// Handles a mark that was applied or rejected.
-    pub fn restart_confirmation(&mut self, id: ConnId) {
+    pub(super) fn restart_confirmation(&mut self, id: ConnId) {
         self.watchers.entry(id).and_modify(|confirmation| *confirmation = Confirmation::Start);
     }
 
     /// Returns the connections that have a mark in flight.
-    pub fn marking_conns(&self) -> Vec<ConnId> {
+    pub(super) fn marking_conns(&self) -> Vec<ConnId> {
         self.watchers.iter().filter(|(_, confirmation)| **confirmation == Confirmation::Marking).map(|(id, _)| *id).collect()
     }
 
     #[inline]
-    pub fn on_sent(&mut self, conn: &ClientConn) {
+    pub(super) fn on_sent(&mut self, conn: &ClientConn) {
         if !self.watchers.is_empty()
             && let Some(Confirmation::Sending { bytes }) = self.watchers.get_mut(&conn.id)
         {
@@ -128,20 +128,20 @@ impl Replays {
         }
     }
 
-    pub fn on_watermark(&mut self, id: ConnId, watermark: Option<Zxid>) {
+    pub(super) fn on_watermark(&mut self, id: ConnId, watermark: Option<Zxid>) {
         let Some(replay) = self.running.get_mut(&id) else { return };
         replay.needs_watermark = false;
         replay.cursor = ChangeCursor::after(replay.cursor.position.zxid.max(watermark.unwrap_or_default()));
     }
 
-    pub fn on_failed(&mut self, id: ConnId, error: FeedError) {
+    pub(super) fn on_failed(&mut self, id: ConnId, error: FeedError) {
         let Some(replay) = self.running.get_mut(&id) else { return };
         // The replay can start without a watermark.
         replay.error = (!std::mem::take(&mut replay.needs_watermark)).then_some(error);
     }
 
     /// Returns the connections whose replay waits for the server. One that waits for its client must not keep the session alive.
-    pub fn waiting_conns(&self, readers: &ReaderQueue) -> impl Iterator<Item = ConnId> {
+    pub(super) fn waiting_conns(&self, readers: &ReaderQueue) -> impl Iterator<Item = ConnId> {
         self.running.keys().copied().filter(|id| !readers.is_blocked(Reader::Replay(*id)))
     }
 }

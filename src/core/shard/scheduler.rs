@@ -58,39 +58,39 @@ fn is_small(conn: &ClientConn, cost: u64) -> bool {
 }
 
 impl Scheduler {
-    pub fn new(pool: Arc<CreditPool>) -> Scheduler {
+    pub(super) fn new(pool: Arc<CreditPool>) -> Scheduler {
         Scheduler { credit: CreditAccount::new(pool), ..Scheduler::default() }
     }
 
     // ---- time on the shard
 
-    pub fn begin_iteration(&mut self, now_ms: u64) {
+    pub(super) fn begin_iteration(&mut self, now_ms: u64) {
         self.begin_round();
         while let Some((_, work)) = self.orphaned.pop_front_if(|(until_ns, _)| *until_ns <= now_ms * 1_000_000) {
             self.release(work);
         }
     }
 
-    pub fn begin_round(&mut self) {
+    pub(super) fn begin_round(&mut self) {
         (self.round, self.round_work) = (self.round + 1, 0);
     }
 
-    pub fn round_work(&self) -> u64 {
+    pub(super) fn round_work(&self) -> u64 {
         self.round_work
     }
 
-    pub fn is_round_spent(&self) -> bool {
+    pub(super) fn is_round_spent(&self) -> bool {
         self.round_work >= TURN_WORK_MAX
     }
 
     /// Charges completed work to the connection.
-    pub fn charge(&mut self, conn: &mut ClientConn, work: u64) {
+    pub(super) fn charge(&mut self, conn: &mut ClientConn, work: u64) {
         (conn.turn_work, conn.round) = (self.round_work_of(conn) + work, self.round);
         self.charge_shard(work);
     }
 
     /// Charges completed work that belongs to no connection.
-    pub fn charge_shard(&mut self, work: u64) {
+    pub(super) fn charge_shard(&mut self, work: u64) {
         self.round_work += work;
     }
 
@@ -100,25 +100,25 @@ impl Scheduler {
 
     /// Returns whether this round has time for `cost` more work of the connection. The guaranteed budget shrinks as the round overruns,
     /// because the budgets of many connections add up.
-    pub fn has_time(&self, conn: &ClientConn, cost: u64) -> bool {
+    pub(super) fn has_time(&self, conn: &ClientConn, cost: u64) -> bool {
         let overdue = (self.round_work / TURN_WORK_MAX).min(OVERDUE_MAX);
         may_take(self.round_work, TURN_WORK_MAX, overdue * self.round_work_of(conn), overdue * cost)
     }
 
     /// Returns whether this round has time to decode a request and compute its cost.
-    pub fn may_decode(&self, frame: &[u8]) -> bool {
+    pub(super) fn may_decode(&self, frame: &[u8]) -> bool {
         may_take(self.round_work, TURN_WORK_MAX, 0, frame.len() as u64)
     }
 
     // ---- time in the pipeline
 
     /// Returns whether the pipeline has capacity for a write of this cost.
-    pub fn may_submit(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
+    pub(super) fn may_submit(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
         is_small(conn, cost) || self.pipeline_work < ORDERED_WORK_MAX && self.credit.covers(cost, now_us)
     }
 
     /// Like `may_submit`, but also spends the credit.
-    pub fn try_spend(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
+    pub(super) fn try_spend(&mut self, conn: &ClientConn, cost: u64, now_us: u64) -> bool {
         let is_admitted = self.may_submit(conn, cost, now_us);
         if is_admitted && !is_small(conn, cost) {
             self.credit.spend(cost);
@@ -127,13 +127,13 @@ impl Scheduler {
     }
 
     /// Counts a submitted write. Returns its [`SubmittedRequest::changes_before`].
-    pub fn on_submitted(&mut self, conn: &mut ClientConn, cost: u64) -> u64 {
+    pub(super) fn on_submitted(&mut self, conn: &mut ClientConn, cost: u64) -> u64 {
         conn.ordered_work += cost;
         self.pipeline_work += cost;
         self.changes
     }
 
-    pub fn on_completed(&mut self, conn: &mut ClientConn, cost: u64) {
+    pub(super) fn on_completed(&mut self, conn: &mut ClientConn, cost: u64) {
         conn.ordered_work -= cost;
         self.release(cost);
     }
@@ -144,7 +144,7 @@ impl Scheduler {
     }
 
     /// Takes over the writes of a connection that no longer waits for them, and counts them until their estimated completion.
-    pub fn orphan_writes(&mut self, conn: &mut ClientConn, now_ms: u64) {
+    pub(super) fn orphan_writes(&mut self, conn: &mut ClientConn, now_ms: u64) {
         let work = std::mem::take(&mut conn.ordered_work);
         if work > 0 {
             let from_ns = self.orphaned.back().map_or(0, |(until_ns, _)| *until_ns).max(now_ms * 1_000_000);
@@ -152,17 +152,17 @@ impl Scheduler {
         }
     }
 
-    pub fn has_writes_in_flight(&self) -> bool {
+    pub(super) fn has_writes_in_flight(&self) -> bool {
         self.pipeline_work > 0
     }
 
-    pub fn count_changes(&mut self, nodes: usize) {
+    pub(super) fn count_changes(&mut self, nodes: usize) {
         self.changes += nodes as u64;
     }
 
     /// Checks that a write was charged for the `nodes` it changed. Nodes created after its cost was computed were charged to their
     /// creators.
-    pub fn check_charged_cost(&mut self, submitted: &SubmittedRequest, nodes: usize) {
+    pub(super) fn check_charged_cost(&mut self, submitted: &SubmittedRequest, nodes: usize) {
         let charged = submitted.price / cost::NODE + (self.changes - submitted.changes_before);
         self.undercharged += u64::from(nodes as u64 > charged);
     }
@@ -170,7 +170,7 @@ impl Scheduler {
     // ---- waiting connections
 
     /// Queues a connection whose next request must wait.
-    pub fn wait(&mut self, conn: &mut ClientConn, reason: WaitReason) {
+    pub(super) fn wait(&mut self, conn: &mut ClientConn, reason: WaitReason) {
         if reason != WaitReason::Replay && !std::mem::replace(&mut conn.waits, true) {
             match reason {
                 WaitReason::Iteration => self.waiting.push_back(conn.id),
@@ -182,7 +182,7 @@ impl Scheduler {
     }
 
     /// Moves connections whose delay has ended to the waiting queue.
-    pub fn wake_delayed(&mut self, now_ms: u64) {
+    pub(super) fn wake_delayed(&mut self, now_ms: u64) {
         while let Some((at_ms, id)) = self.delayed.first().copied().filter(|(at_ms, _)| *at_ms <= now_ms) {
             self.delayed.remove(&(at_ms, id));
             self.waiting.push_back(id);
@@ -190,12 +190,12 @@ impl Scheduler {
     }
 
     /// Pops the next handshake that `may_attach` admits, given whether its session is new.
-    pub fn pop_handshake(&mut self, may_attach: impl Fn(bool) -> bool) -> Option<ConnId> {
+    pub(super) fn pop_handshake(&mut self, may_attach: impl Fn(bool) -> bool) -> Option<ConnId> {
         [false, true].into_iter().filter(|is_new| may_attach(*is_new)).find_map(|is_new| self.handshakes[usize::from(is_new)].pop_front())
     }
 
     /// Claims credit for the waiting connections and starts their round. Returns how many to retry before [`Scheduler::end_resuming`].
-    pub fn begin_resuming(&mut self) -> usize {
+    pub(super) fn begin_resuming(&mut self) -> usize {
         self.credit.claim();
         if self.has_waiting() {
             self.begin_round();
@@ -204,31 +204,31 @@ impl Scheduler {
     }
 
     /// Pops the next waiting connection, unless the round's budget is spent.
-    pub fn pop_waiting(&mut self) -> Option<ConnId> {
+    pub(super) fn pop_waiting(&mut self) -> Option<ConnId> {
         if self.is_round_spent() { None } else { self.waiting.pop_front() }
     }
 
-    pub fn end_resuming(&mut self) {
+    pub(super) fn end_resuming(&mut self) {
         self.credit.return_unused();
     }
 
-    pub fn has_waiting(&self) -> bool {
+    pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
     /// Returns the connections that wait, except for handshakes.
-    pub fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
+    pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
         self.waiting.iter().copied().chain(self.delayed.iter().map(|(_, id)| *id))
     }
 
     /// Returns the time in ms at which the shard must next wake up for a delayed connection or for credit.
-    pub fn wake_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(super) fn wake_ms(&self, now_ms: u64) -> Option<u64> {
         // Other shards may be waiting for this shard's credit.
         let blocks_others = self.credit.has_ticket() || self.credit.in_flight() > 0 && !self.orphaned.is_empty();
         if blocks_others { Some(now_ms + 1) } else { self.delayed.first().map(|(at_ms, _)| *at_ms) }
     }
 
-    pub fn assert_invariants(&self, conns: &ConnectionTable) {
+    pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         let orphaned = self.orphaned.iter().map(|(_, work)| *work);
         assert_eq!(self.pipeline_work, conns.iter().map(|conn| conn.ordered_work).chain(orphaned).sum::<u64>(), "cost of writes in flight");
         assert!(self.credit.in_flight() <= self.pipeline_work, "credit is still held for completed writes");

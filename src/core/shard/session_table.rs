@@ -28,15 +28,15 @@ pub(super) struct SessionTable {
 }
 
 impl SessionTable {
-    pub fn new(shared: Arc<SharedBudgets>) -> SessionTable {
+    pub(super) fn new(shared: Arc<SharedBudgets>) -> SessionTable {
         SessionTable { shared, ..SessionTable::default() }
     }
 
-    pub fn conn_of(&self, session: i64) -> Option<ConnId> {
+    pub(super) fn conn_of(&self, session: i64) -> Option<ConnId> {
         self.conns.get(&session).copied()
     }
 
-    pub fn attach(&mut self, conn: &ClientConn) {
+    pub(super) fn attach(&mut self, conn: &ClientConn) {
         self.conns.insert(conn.session, conn.id);
         self.attached.insert(conn.session, ());
         self.shared.sessions().insert(conn.session, conn.peer.ip().to_canonical());
@@ -44,7 +44,7 @@ impl SessionTable {
 
     /// Counts the session that the connection has requested, until [`SessionTable::end_create`]. Returns false instead if its address has
     /// `address_max` sessions, unless that is 0.
-    pub fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
+    pub(super) fn begin_create(&mut self, conn: &ClientConn, address_max: usize) -> bool {
         let (address, mut sessions) = (conn.peer.ip().to_canonical(), self.shared.sessions());
         if address_max > 0 && sessions.count(address) >= address_max {
             return false;
@@ -55,7 +55,7 @@ impl SessionTable {
     }
 
     /// Records the outcome of the connection's request for a session, if it has one in flight.
-    pub fn end_create(&mut self, conn: ConnId, created: Option<i64>) {
+    pub(super) fn end_create(&mut self, conn: ConnId, created: Option<i64>) {
         let Some(address) = self.creating.remove(&conn) else { return };
         let mut sessions = self.shared.sessions();
         sessions.decrement(address);
@@ -65,27 +65,27 @@ impl SessionTable {
         }
     }
 
-    pub fn detach(&mut self, conn: &ClientConn) {
+    pub(super) fn detach(&mut self, conn: &ClientConn) {
         if self.conn_of(conn.session) == Some(conn.id) {
             self.conns.remove(&conn.session);
         }
     }
 
-    pub fn on_session_ended(&mut self, session: i64) {
+    pub(super) fn on_session_ended(&mut self, session: i64) {
         if self.attached.remove(&session).is_some() {
             self.shared.sessions().remove(session);
         }
     }
 
     /// Forgets the addresses of this shard's sessions, because the tree was replaced.
-    pub fn clear_addresses(&mut self) {
+    pub(super) fn clear_addresses(&mut self) {
         let mut sessions = self.shared.sessions();
         std::mem::take(&mut self.attached).into_keys().for_each(|session| sessions.remove(session));
         std::mem::take(&mut self.creating).into_values().for_each(|address| sessions.decrement(address));
     }
 
     /// Records that the connection's client is alive.
-    pub fn touch(&mut self, conn: &mut ClientConn, now_ms: u64) {
+    pub(super) fn touch(&mut self, conn: &mut ClientConn, now_ms: u64) {
         if let Some(last_active_ms) = &mut conn.reader_heard_ms {
             *last_active_ms = now_ms;
         } else if !conn.touched {
@@ -95,7 +95,7 @@ impl SessionTable {
     }
 
     /// Passes each session that was touched since the last call to `report`.
-    pub fn drain_touched(&mut self, conns: &mut ConnectionTable, mut report: impl FnMut(i64)) {
+    pub(super) fn drain_touched(&mut self, conns: &mut ConnectionTable, mut report: impl FnMut(i64)) {
         for id in std::mem::take(&mut self.touched) {
             let Some(conn) = conns.get_mut(id) else { continue };
             conn.touched = false;
@@ -103,19 +103,19 @@ impl SessionTable {
         }
     }
 
-    pub fn add_read_only(&mut self, conn: &mut ClientConn, now_ms: u64) {
+    pub(super) fn add_read_only(&mut self, conn: &mut ClientConn, now_ms: u64) {
         conn.reader_heard_ms = Some(now_ms);
         self.read_only.push(conn.id);
     }
 
     /// Removes and returns the read-only connections that have been idle for their timeout.
-    pub fn expire_read_only(&mut self, conns: &ConnectionTable, now_ms: u64) -> Vec<ConnId> {
+    pub(super) fn expire_read_only(&mut self, conns: &ConnectionTable, now_ms: u64) -> Vec<ConnId> {
         let live = |id| conns.get(id).filter(|conn| conn.phase != ConnPhase::Closing);
         let is_idle = |conn: &ClientConn| conn.reader_heard_ms.is_some_and(|active_ms| now_ms > active_ms + conn.timeout_ms as u64);
         self.read_only.extract_if(.., |id| live(*id).is_none_or(is_idle)).collect()
     }
 
-    pub fn assert_invariants(&self, conns: &ConnectionTable) {
+    pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         assert!(self.shared.sessions().creating() >= self.creating.len());
         for (session, id) in &self.conns {
             assert_eq!(conns.get(*id).map(|conn| (conn.session, conn.phase)), Some((*session, ConnPhase::Open)));

@@ -18,19 +18,19 @@ pub(super) struct ShardShutdown {
 }
 
 impl ShardShutdown {
-    pub fn new(now_ms: u64) -> ShardShutdown {
+    pub(super) fn new(now_ms: u64) -> ShardShutdown {
         ShardShutdown { since_ms: now_ms, slots: 0 }
     }
 
     /// Returns the slots whose connections start draining now.
-    pub fn advance(&mut self, conns: &ConnectionTable, is_standalone: bool, now_ms: u64) -> Range<usize> {
+    pub(super) fn advance(&mut self, conns: &ConnectionTable, is_standalone: bool, now_ms: u64) -> Range<usize> {
         let (from, all) = (self.slots, conns.slot_count());
         let due = DRAINED_AT_ONCE + (now_ms - self.since_ms) as usize * all.div_ceil(DRAIN_ALL_MS).max(DRAINED_PER_MS);
         self.slots = if is_standalone || conns.count() <= DRAINED_AT_ONCE { all } else { due.clamp(from, all) };
         from..self.slots
     }
 
-    pub fn draining_slots(&self) -> usize {
+    pub(super) fn draining_slots(&self) -> usize {
         self.slots
     }
 }

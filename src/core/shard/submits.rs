@@ -38,19 +38,19 @@ pub(super) struct SubmitQueue {
 impl SubmitQueue {
     /// Returns the oldest records.
     #[inline]
-    pub fn records(&mut self) -> &mut Vec<u8> {
+    pub(super) fn records(&mut self) -> &mut Vec<u8> {
         while self.earlier.pop_front_if(|records| records.is_empty()).is_some() {}
         self.earlier.front_mut().unwrap_or(&mut self.records)
     }
 
     /// While the queue is full, the shard executes no request.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.records.len() >= SUBMITS_BYTES_MAX || self.earlier.back().is_some_and(|large| !large.is_empty())
     }
 
     /// Copies the next part of the connection's next write, unless it is complete or another write is staged. Returns whether it did.
-    pub fn stage(&mut self, conn: &ClientConn, body: &[u8]) -> bool {
+    pub(super) fn stage(&mut self, conn: &ClientConn, body: &[u8]) -> bool {
         let staged = self.staged.get_or_insert_with(|| {
             let body_start = SubmitRequest::prefix_bytes(conn.ids.encoded());
             let mut record = Vec::with_capacity(body_start + body.len());
@@ -63,45 +63,45 @@ impl SubmitQueue {
     }
 
     /// Whether all of `body` is staged, so that [`SubmitQueue::push_request`] need not copy it.
-    pub fn has_staged(&self, conn: &ClientConn, body: &[u8]) -> bool {
+    pub(super) fn has_staged(&self, conn: &ClientConn, body: &[u8]) -> bool {
         self.staged.as_ref().is_some_and(|staged| staged.conn == conn.id && staged.record.len() == staged.body_start + body.len())
     }
 
     /// Drops the write that this connection has staged, if any.
-    pub fn unstage(&mut self, conn: ConnId) {
+    pub(super) fn unstage(&mut self, conn: ConnId) {
         self.staged.take_if(|staged| staged.conn == conn);
     }
 
     /// Sets the leader generation of all further requests. Returns whether it changed.
-    pub fn set_leader_generation(&mut self, generation: u32) -> bool {
+    pub(super) fn set_leader_generation(&mut self, generation: u32) -> bool {
         std::mem::replace(&mut self.leader_generation, generation) != generation
     }
 
-    pub fn push(&mut self, record: ToSequencer<'_>) {
+    pub(super) fn push(&mut self, record: ToSequencer<'_>) {
         record.encode(&mut self.records);
     }
 
     /// Looks up the nodes of the request that is queued next.
-    pub fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>) {
+    pub(super) fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>) {
         ShardLookups::encode(view, request, &mut self.lookups);
     }
 
     /// Queues a request. Returns its sequence number and the size of the identities sent with it, once per leader generation.
     #[inline]
-    pub fn push_request(&mut self, conn: &mut ClientConn, opcode: i32, body: &[u8]) -> (u32, usize) {
+    pub(super) fn push_request(&mut self, conn: &mut ClientConn, opcode: i32, body: &[u8]) -> (u32, usize) {
         let sequence = conn.take_sequence();
         (sequence, self.push_numbered(conn, sequence, opcode, body))
     }
 
     /// Queues a delivery mark for the connection's session: see `feed::watermarks`.
-    pub fn push_delivery_mark(&mut self, conn: &mut ClientConn) {
+    pub(super) fn push_delivery_mark(&mut self, conn: &mut ClientConn) {
         let mut no_operations = Vec::new();
         response::multi_end(&mut no_operations);
         self.push_numbered(conn, Origin::NO_REQUEST, opcode::MULTI, &no_operations);
     }
 
     /// Queues a feed mark: see `feed`.
-    pub fn push_feed_mark(&mut self, conn: &mut ClientConn) {
+    pub(super) fn push_feed_mark(&mut self, conn: &mut ClientConn) {
         let mut check_root = Vec::new();
         response::multi_header(&mut check_root, opcode::CHECK, false, -1);
         falconer_wire::jute::write_string(&mut check_root, "/");
@@ -168,27 +168,27 @@ pub(super) struct CompletionQueue {
 }
 
 impl CompletionQueue {
-    pub fn defer(&mut self, response: DeferredResponse) {
+    pub(super) fn defer(&mut self, response: DeferredResponse) {
         self.deferred.push_back(response);
     }
 
-    pub fn pop_due(&mut self, applied: Zxid) -> Option<DeferredResponse> {
+    pub(super) fn pop_due(&mut self, applied: Zxid) -> Option<DeferredResponse> {
         self.deferred.pop_front_if(|response| response.after <= applied)
     }
 
-    pub fn has_deferred(&self) -> bool {
+    pub(super) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    pub fn drop_deferred(&mut self) {
+    pub(super) fn drop_deferred(&mut self) {
         self.deferred.clear();
     }
 
-    pub fn defer_behind_reads(&mut self, response: DeferredResponse) {
+    pub(super) fn defer_behind_reads(&mut self, response: DeferredResponse) {
         self.behind_reads.push(response);
     }
 
-    pub fn resume_later(&mut self, conn: ConnId) {
+    pub(super) fn resume_later(&mut self, conn: ConnId) {
         // A connection's responses are usually adjacent.
         if self.resumable.last() != Some(&conn) {
             self.resumable.push(conn);
@@ -196,11 +196,11 @@ impl CompletionQueue {
     }
 
     /// Takes the connections to resume, and the responses to send after that.
-    pub fn take_resumable(&mut self) -> Option<(Vec<ConnId>, Vec<DeferredResponse>)> {
+    pub(super) fn take_resumable(&mut self) -> Option<(Vec<ConnId>, Vec<DeferredResponse>)> {
         (!self.resumable.is_empty()).then(|| (std::mem::take(&mut self.resumable), std::mem::take(&mut self.behind_reads)))
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         assert!(self.resumable.is_empty(), "a connection was not resumed after its response");
     }
 }

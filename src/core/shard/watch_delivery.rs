@@ -46,7 +46,7 @@ pub(super) struct ChangeEvent<'a> {
 }
 
 impl<'a> ChangeEvent<'a> {
-    pub fn encoded_as(self, frame: &'a [u8]) -> PendingWatchEvent<'a> {
+    pub(super) fn encoded_as(self, frame: &'a [u8]) -> PendingWatchEvent<'a> {
         PendingWatchEvent { kind: self.kind, frame, path_bytes: self.path.len() as u32, acl: self.acl }
     }
 }
@@ -55,7 +55,7 @@ impl ChangeRange {
     /// Passes each event that may fire one of the `owner`'s `watches` to `notify`, with its offset from the first event number. Returns the
     /// sum of the results. `notify` returns the approximate number of recipients, which is 0 only if none has a persistent watch.
     #[inline]
-    pub fn for_each_event<T>(
+    pub(super) fn for_each_event<T>(
         self,
         committed: &CommittedBatch,
         owner: &mut T,
@@ -115,27 +115,27 @@ pub(super) struct WatchDelivery {
 }
 
 impl WatchDelivery {
-    pub fn new(hash_key: [u8; 16], work_max: u64) -> WatchDelivery {
+    pub(super) fn new(hash_key: [u8; 16], work_max: u64) -> WatchDelivery {
         let (unmatched, withheld, closed, fired) = Default::default();
         WatchDelivery { watches: Watches::new(hash_key), work: 0, work_max, unmatched, withheld, closed, watches_dropped: 0, fired }
     }
 
-    pub fn watches(&self) -> &Watches {
+    pub(super) fn watches(&self) -> &Watches {
         &self.watches
     }
 
     /// Borrows the tables to set or remove the watches of a connection that has caught up.
-    pub fn watches_mut(&mut self) -> &mut Watches {
+    pub(super) fn watches_mut(&mut self) -> &mut Watches {
         &mut self.watches
     }
 
-    pub fn begin_iteration(&mut self) {
+    pub(super) fn begin_iteration(&mut self) {
         (self.work, self.watches_dropped) = (0, 0);
         self.drop_watches();
     }
 
     /// Drops the connection's responses at once, and its watches over the next iterations.
-    pub fn on_conn_closed(&mut self, conn: ConnId) {
+    pub(super) fn on_conn_closed(&mut self, conn: ConnId) {
         self.withheld.remove(&conn);
         self.closed.push_back(conn);
         self.drop_watches();
@@ -153,12 +153,12 @@ impl WatchDelivery {
 
     /// Returns whether any connection may have undelivered events.
     #[inline]
-    pub fn has_backlog(&self) -> bool {
+    pub(super) fn has_backlog(&self) -> bool {
         self.watches.backlog_bytes() > 0 || !self.withheld.is_empty() || !self.unmatched.is_empty()
     }
 
     /// Returns whether the next loop iteration has work here even if no request arrives.
-    pub fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         self.watches.backlog_bytes() > 0 || !self.unmatched.is_empty() || !self.closed.is_empty()
     }
 
@@ -166,7 +166,7 @@ impl WatchDelivery {
 
     /// Matches an event. If this iteration's budget covers all its watchers, leaves them for [`WatchDelivery::take_fired`]; otherwise, or
     /// if the event has a `number`, adds it to the backlog. Returns the number of recipients for [`ChangeRange::for_each_event`].
-    pub fn dispatch(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
+    pub(super) fn dispatch(&mut self, event: ChangeEvent<'_>, number: Option<u64>) -> usize {
         let search = if number.is_some() || self.work > self.work_max { WatchSearch::Bounded } else { WatchSearch::Complete };
         let audience = self.watches.audience(event.kind, event.path, search);
         self.work += audience.lookups * cost::LOOKUP;
@@ -187,17 +187,17 @@ impl WatchDelivery {
     }
 
     /// Takes the event just dispatched if it has recipients. The caller returns its buffers with [`WatchDelivery::recycle`].
-    pub fn take_fired(&mut self) -> Option<FiredEvent> {
+    pub(super) fn take_fired(&mut self) -> Option<FiredEvent> {
         (!self.fired.conns.is_empty()).then(|| std::mem::take(&mut self.fired))
     }
 
-    pub fn recycle(&mut self, fired: FiredEvent) {
+    pub(super) fn recycle(&mut self, fired: FiredEvent) {
         self.fired = fired;
         self.fired.conns.clear();
     }
 
     /// Returns how many of a transaction's `count` changes the caller may dispatch now. It must defer the rest.
-    pub fn admit_changes(&mut self, count: usize) -> usize {
+    pub(super) fn admit_changes(&mut self, count: usize) -> usize {
         // Match twice as many as are added, so that the queue shrinks under any write load.
         if !self.unmatched.is_empty() {
             self.match_changes(2 * count);
@@ -206,17 +206,17 @@ impl WatchDelivery {
         if self.unmatched.is_empty() { count.min(1 + 5 * self.changes_per_iteration()) } else { 0 }
     }
 
-    pub fn defer_changes(&mut self, committed: &Arc<CommittedBatch>, changes: ChangeRange) {
+    pub(super) fn defer_changes(&mut self, committed: &Arc<CommittedBatch>, changes: ChangeRange) {
         let first_event = self.watches.number_events(changes.range.len() as u64 * EVENTS_PER_CHANGE);
         self.unmatched.push_back(UnmatchedChanges { committed: committed.clone(), changes, first_event });
     }
 
-    pub fn changes_per_iteration(&self) -> usize {
+    pub(super) fn changes_per_iteration(&self) -> usize {
         (self.work_max / cost::WATCH) as usize
     }
 
     /// Matches up to `limit` deferred changes.
-    pub fn match_changes(&mut self, mut limit: usize) {
+    pub(super) fn match_changes(&mut self, mut limit: usize) {
         while limit > 0
             && let Some(mut next) = self.unmatched.pop_front()
         {
@@ -236,7 +236,7 @@ impl WatchDelivery {
 
     /// Returns whether the connection must wait until all changes are matched. It need not if the tree shows that nothing it watches has
     /// changed.
-    pub fn awaits_matching(&self, conn: &mut ClientConn, scheduler: &mut Scheduler) -> bool {
+    pub(super) fn awaits_matching(&self, conn: &mut ClientConn, scheduler: &mut Scheduler) -> bool {
         let (Some(first), Some(last)) = (self.unmatched.front(), self.unmatched.back()) else { return false };
         if !self.watches.is_behind(conn.id) {
             return false;
@@ -259,7 +259,7 @@ impl WatchDelivery {
     // ---- the backlog
 
     /// Returns the next open connection with backlogged events, if all changes are matched and the round has time.
-    pub fn next_behind(&mut self, conns: &ConnectionTable, scheduler: &mut Scheduler) -> Option<ConnId> {
+    pub(super) fn next_behind(&mut self, conns: &ConnectionTable, scheduler: &mut Scheduler) -> Option<ConnId> {
         while self.unmatched.is_empty() && self.watches.backlog_bytes() > 0 && !scheduler.is_round_spent() {
             let (behind, work) = self.watches.next_behind();
             scheduler.charge_shard(work);
@@ -274,7 +274,7 @@ impl WatchDelivery {
 
     /// Passes backlogged events to `send`, and releases the withheld responses between them. Returns the work done, and whether nothing is
     /// left to deliver.
-    pub fn catch_up(
+    pub(super) fn catch_up(
         &mut self,
         conn: &mut ClientConn,
         work_max: u64,
@@ -300,12 +300,12 @@ impl WatchDelivery {
     }
 
     /// Withholds a response until the connection has received all events numbered so far.
-    pub fn withhold(&mut self, conn: &mut ClientConn, response: Vec<u8>) {
+    pub(super) fn withhold(&mut self, conn: &mut ClientConn, response: Vec<u8>) {
         conn.withheld_bytes += response.len();
         self.withheld.entry(conn.id).or_default().push_back((self.watches.last_event_number(), response));
     }
 
-    pub fn assert_invariants(&self, conns: &ConnectionTable) {
+    pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         assert!(self.fired.conns.is_empty(), "a fired event was not sent");
         let withheld: usize = self.withheld.values().flatten().map(|(_, response)| response.len()).sum();
         assert_eq!(withheld, conns.iter().map(|conn| conn.withheld_bytes).sum::<usize>(), "bytes of withheld responses");

@@ -51,7 +51,7 @@ pub(super) struct StatItem {
 impl StatItem {
     /// `acl` is the ACL's content hash.
     #[inline(always)]
-    pub fn new(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> StatItem {
+    pub(super) fn new(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> StatItem {
         let (pzxid, owner, aversion, creates, count) =
             extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
         let mut fields = DigestFields::new(STAT);
@@ -68,7 +68,7 @@ impl StatItem {
     }
 
     #[inline(always)]
-    pub fn hash(&self) -> u128 {
+    pub(super) fn hash(&self) -> u128 {
         xxh3_128_with_seed(&self.fields, self.path_hash)
     }
 }
@@ -86,13 +86,13 @@ pub(super) struct PendingStats {
 impl PendingStats {
     /// Whether more items would no longer stay in the first-level cache.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.added.len() + self.removed.len() >= 64
     }
 
     /// Removes all items, and returns their net contribution to the digest.
     #[inline]
-    pub fn take_sum(&mut self) -> u128 {
+    pub(super) fn take_sum(&mut self) -> u128 {
         let sum = |items: &mut Vec<StatItem>| {
             let sum = items.iter().fold(0u128, |sum, item| sum.wrapping_add(item.hash()));
             items.clear();

@@ -130,13 +130,13 @@ pub(crate) struct TxnPrefetcher<'t, I: Iterator> {
 }
 
 impl<'t, I: Iterator<Item = &'t [ArchivedChange<'t>]>> TxnPrefetcher<'t, I> {
-    pub fn new(txns: I) -> Self {
+    pub(crate) fn new(txns: I) -> Self {
         TxnPrefetcher { upcoming: txns.peekable(), paths: [ChangePath::EMPTY; TOGETHER], counts: SmallVec::new(), next: 0 }
     }
 
     /// Call before applying each transaction. Returns the paths of its changes, or none for a long multi.
     #[inline]
-    pub fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
+    pub(crate) fn step(&mut self, state: &TreeState) -> &mut [ChangePath<'t>] {
         if self.counts.is_empty() {
             self.prepare_group(state);
         }

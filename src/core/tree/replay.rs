@@ -30,11 +30,11 @@ pub(super) struct UnindexedNodes {
 
 impl UnindexedNodes {
     #[inline]
-    pub fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.is_open
     }
 
-    pub fn push(&mut self, location: NodeLocation) {
+    pub(super) fn push(&mut self, location: NodeLocation) {
         self.entries.push(trie::entry(location.key, location.handle));
     }
 

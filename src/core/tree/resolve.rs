@@ -78,12 +78,12 @@ impl Default for ParentNumbers {
 
 impl ParentNumbers {
     #[inline]
-    pub fn guess(&self, parent: HashedPath<'_>) -> u32 {
+    pub(super) fn guess(&self, parent: HashedPath<'_>) -> u32 {
         self.0[parent.hash as usize % PARENT_SLOTS]
     }
 
     #[inline]
-    pub fn insert(&mut self, parent: HashedPath<'_>, number: u32) {
+    pub(super) fn insert(&mut self, parent: HashedPath<'_>, number: u32) {
         self.0[parent.hash as usize % PARENT_SLOTS] = number;
     }
 }

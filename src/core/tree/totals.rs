@@ -27,11 +27,11 @@ pub(super) struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
-    pub fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
+    pub(super) fn of_node(path: &str, data_bytes: usize) -> SubtreeTotals {
         SubtreeTotals { nodes: 1, weight: path::weight(path), data_bytes: data_bytes as u64 }
     }
 
-    pub fn plus(self, other: SubtreeTotals) -> SubtreeTotals {
+    pub(super) fn plus(self, other: SubtreeTotals) -> SubtreeTotals {
         SubtreeTotals {
             nodes: self.nodes.wrapping_add(other.nodes),
             weight: self.weight.wrapping_add(other.weight),
@@ -39,7 +39,7 @@ impl SubtreeTotals {
         }
     }
 
-    pub fn negated(self) -> SubtreeTotals {
+    pub(super) fn negated(self) -> SubtreeTotals {
         SubtreeTotals { nodes: self.nodes.wrapping_neg(), weight: self.weight.wrapping_neg(), data_bytes: self.data_bytes.wrapping_neg() }
     }
 }

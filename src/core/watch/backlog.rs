@@ -135,7 +135,7 @@ pub(super) struct EventBacklog {
 
 impl EventBacklog {
     /// Stores an event. `paths` lists the affected watched paths, each with the modes that fire.
-    pub fn push(&mut self, number: u64, event: PendingWatchEvent<'_>, paths: &[(u32, u8)]) {
+    pub(super) fn push(&mut self, number: u64, event: PendingWatchEvent<'_>, paths: &[(u32, u8)]) {
         if !self.blocks.last_key_value().is_some_and(|(first, block)| number - first < BLOCK_EVENTS && block.has_capacity(event)) {
             let block = EventBlock::for_events_like(event);
             self.bytes += block.bytes();
@@ -165,7 +165,7 @@ impl EventBacklog {
     }
 
     /// Drops the path's events up to `until`, which none of its watchers still needs. Returns the number of steps taken.
-    pub fn drop_until(&mut self, at: u32, until: u64) -> u64 {
+    pub(super) fn drop_until(&mut self, at: u32, until: u64) -> u64 {
         let Some(pending) = self.paths.get_mut(&at) else { return 0 };
         let count = pending.events.partition_point(|block_ref| block_ref.last() <= until);
         for block_ref in pending.events.drain(..count) {

@@ -36,12 +36,12 @@ pub(crate) struct ChangeSlots(u16, u16);
 impl ChangeSlots {
     /// Takes the [`path::hash`] of both paths.
     #[inline]
-    pub fn of((node, parent): (u64, u64)) -> ChangeSlots {
+    pub(crate) fn of((node, parent): (u64, u64)) -> ChangeSlots {
         ChangeSlots(first_slot(node), first_slot(parent))
     }
 
     #[inline]
-    pub fn probes(self, kind: ChangeKind) -> [FilterProbe; 2] {
+    pub(crate) fn probes(self, kind: ChangeKind) -> [FilterProbe; 2] {
         let of = |event, parent_modes| [FilterProbe::of(self.0, super::modes_fired_by(event)), FilterProbe::of(self.1, parent_modes)];
         match kind {
             ChangeKind::Created => of(event::NODE_CREATED, CHILD_TABLE),
@@ -59,7 +59,7 @@ impl FilterProbe {
     }
 
     /// Returns the probes for recursive watches on the ancestors at these `levels`, or `None` if that would take too long.
-    pub fn of_ancestors(path: &str, levels: u64) -> Option<impl Iterator<Item = FilterProbe>> {
+    pub(crate) fn of_ancestors(path: &str, levels: u64) -> Option<impl Iterator<Item = FilterProbe>> {
         let ends = (0..u64::BITS - levels.leading_zeros()).zip(ancestor_ends(path.as_bytes()));
         let probes = ends
             .filter(move |(level, _)| levels >> level & 1 == 1)
@@ -115,7 +115,7 @@ pub(super) struct FilterCounts {
 
 impl FilterCounts {
     /// Records that a connection's modes on a path have changed.
-    pub fn update(&mut self, path: &str, old: u8, new: u8) {
+    pub(super) fn update(&mut self, path: &str, old: u8, new: u8) {
         let words = self.filter.words.get_or_init(|| {
             (self.by_slot, self.by_level) = (vec![0; SLOTS], vec![0; LAST_LEVEL + 1]);
             (0..SLOTS / 64).map(|_| AtomicU64::new(0)).collect()

@@ -34,7 +34,7 @@ pub(super) struct LastSearch {
 
 impl LastSearch {
     /// Invalidates the cache after a watch has changed.
-    pub fn invalidate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.level = None;
     }
 }

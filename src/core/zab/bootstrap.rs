@@ -32,12 +32,12 @@ pub(super) struct BootstrapGuard {
 }
 
 impl BootstrapGuard {
-    pub fn new(server: u16, promise: EpochPromise, last: Zxid) -> BootstrapGuard {
+    pub(super) fn new(server: u16, promise: EpochPromise, last: Zxid) -> BootstrapGuard {
         let wrote_own_log = promise.to == u64::from(server) && promise.epoch == last.epoch() && last.counter() > 0;
         BootstrapGuard { started_ms: None, peers_with_history: BTreeSet::new(), reporters: BTreeSet::new(), wrote_own_log }
     }
 
-    pub fn on_tick(&mut self, now_ms: u64) {
+    pub(super) fn on_tick(&mut self, now_ms: u64) {
         self.started_ms.get_or_insert(now_ms);
     }
 
@@ -46,7 +46,7 @@ impl BootstrapGuard {
     }
 
     /// Notes where the log of `peer` ends. The election itself checks a peer whose vote it needs.
-    pub fn on_report(&mut self, peer: u16, last: Zxid, is_vote_needed: bool) {
+    pub(super) fn on_report(&mut self, peer: u16, last: Zxid, is_vote_needed: bool) {
         self.reporters.insert(peer);
         if last > Zxid::ZERO && !is_vote_needed {
             self.peers_with_history.insert(peer);
@@ -56,12 +56,12 @@ impl BootstrapGuard {
     }
 
     /// Whether a server whose vote a bootstrap does not need holds a history.
-    pub fn is_history_elsewhere(&self) -> bool {
+    pub(super) fn is_history_elsewhere(&self) -> bool {
         !self.peers_with_history.is_empty() && !mutant!(BootstrapsBesideEnsemble)
     }
 
     /// Whether an existing ensemble has had time to dial this server, or an operator has said that there is none.
-    pub fn has_waited_to_bootstrap(&self, cx: &ZabContext) -> bool {
+    pub(super) fn has_waited_to_bootstrap(&self, cx: &ZabContext) -> bool {
         let is_over = self.has_run_for(cx.config.bootstrap_delay_ms, cx.now_ms) && (!cx.is_quorum_by_itself() || self.has_all_reports(cx));
         is_over || cx.disk.is_declared_new() || mutant!(BootstrapsAtOnce)
     }
@@ -75,7 +75,7 @@ impl BootstrapGuard {
 
     /// Whether the pre-vote `responses` show that only this server has data. Imported or copied data may also be on a server that has not
     /// responded, so all must respond unless this server wrote its log itself.
-    pub fn may_lead_alone(&self, cx: &ZabContext, responses: &BTreeMap<u16, PreVoteResponse>) -> bool {
+    pub(super) fn may_lead_alone(&self, cx: &ZabContext, responses: &BTreeMap<u16, PreVoteResponse>) -> bool {
         let responds = |server| responses.contains_key(&server);
         cx.has_unreplicated_history()
             && responses.iter().all(|(server, response)| *server == cx.me() || response.granted && !response.member)
@@ -83,7 +83,7 @@ impl BootstrapGuard {
     }
 
     /// Explains to an operator why this empty server does not bootstrap, if a peer's history is the reason.
-    pub fn no_bootstrap_reason(&self) -> Option<String> {
+    pub(super) fn no_bootstrap_reason(&self) -> Option<String> {
         let peers: Vec<String> = self.peers_with_history.iter().map(u16::to_string).collect();
         (!peers.is_empty()).then(|| {
             format!(

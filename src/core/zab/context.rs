@@ -64,7 +64,7 @@ pub(super) struct ZabContext {
 }
 
 impl ZabContext {
-    pub fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> ZabContext {
+    pub(super) fn new(config: ZabConfig, start: ZabStartState, now_ms: u64) -> ZabContext {
         let last = start.positions.last();
         assert!(last.zxid.epoch() <= start.promise.epoch, "the log's epoch must not exceed the promised epoch");
         let disk = DiskIdentity::new(&start);
@@ -108,7 +108,7 @@ impl ZabContext {
         }
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         self.log.assert_invariants();
         assert!(self.log.received().zxid.epoch() <= self.disk.promise().epoch, "the log's epoch does not exceed the promised epoch");
         assert!(!self.voters.changes() || self.voters.version() <= self.log.appended().zxid, "a proposed membership is in the log");
@@ -117,27 +117,27 @@ impl ZabContext {
     }
 
     /// Sets the time of the input that is being handled.
-    pub fn at(&mut self, now_ms: u64) -> &mut ZabContext {
+    pub(super) fn at(&mut self, now_ms: u64) -> &mut ZabContext {
         self.now_ms = now_ms;
         self
     }
 
-    pub fn me(&self) -> u16 {
+    pub(super) fn me(&self) -> u16 {
         self.config.server
     }
 
     /// Whether this server is a voter.
-    pub fn is_voter(&self) -> bool {
+    pub(super) fn is_voter(&self) -> bool {
         self.voters.is_voter(self.me())
     }
 
     /// Whether this server has no history.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.log.appended().zxid == Zxid::ZERO
     }
 
     /// Returns a pseudo-random number in `0..n`.
-    pub fn random_below(&mut self, n: u64) -> u64 {
+    pub(super) fn random_below(&mut self, n: u64) -> u64 {
         self.rng = self.rng.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.rng ^ (self.rng >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         (mixed ^ (mixed >> 31)) % n.max(1)
@@ -146,12 +146,12 @@ impl ZabContext {
     // ---- links
 
     /// Disconnects `peer` after a protocol error, and avoids it as a relay for a while.
-    pub fn disconnect(&mut self, peer: u16, why: &'static str) {
+    pub(super) fn disconnect(&mut self, peer: u16, why: &'static str) {
         self.avoid_relay(peer);
         self.outbox.push(ZabEffect::Disconnect { peer, why });
     }
 
-    pub fn on_peer_down(&mut self, peer: u16) {
+    pub(super) fn on_peer_down(&mut self, peer: u16) {
         self.outbox.on_peer_down(peer);
         self.relays.forget(peer);
         self.timeouts.on_peer_down(peer);
@@ -159,25 +159,25 @@ impl ZabContext {
     }
 
     /// Avoids `peer` as a relay for a while.
-    pub fn avoid_relay(&mut self, peer: u16) {
+    pub(super) fn avoid_relay(&mut self, peer: u16) {
         self.relays.avoid(peer, self.now_ms + self.config.join_stall_ms);
     }
 
     // ---- the disk
 
     /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does not cover a promise in flight.
-    pub fn is_disk_idle(&self) -> bool {
+    pub(super) fn is_disk_idle(&self) -> bool {
         self.log.is_idle() && !self.storing
     }
 
-    pub fn start_promise(&mut self, promise: EpochPromise) {
+    pub(super) fn start_promise(&mut self, promise: EpochPromise) {
         self.promising_since_ms = self.now_ms;
         self.disk.start_promise(promise);
         self.outbox.push(ZabEffect::Promise(promise));
     }
 
     /// Notes that `promise` is durable, and returns the one that it replaces.
-    pub fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
+    pub(super) fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
         self.timeouts.on_disk_write(self.now_ms.saturating_sub(self.promising_since_ms));
         let before = self.disk.complete_promise(promise);
         if promise.version > before.version {
@@ -187,14 +187,14 @@ impl ZabContext {
     }
 
     /// Starts a log read and returns its token, which is unique across epochs so that stale reads are ignored.
-    pub fn read_log_after(&mut self, after: LogPosition) -> u64 {
+    pub(super) fn read_log_after(&mut self, after: LogPosition) -> u64 {
         self.last_read_token += 1;
         self.outbox.push(ZabEffect::Feed { after, token: self.last_read_token });
         self.last_read_token
     }
 
     /// Emits the appended batches that are committed.
-    pub fn publish(&mut self, leads: bool) {
+    pub(super) fn publish(&mut self, leads: bool) {
         self.commit_admissions(leads);
         while let Some(batch) = self.log.publish() {
             self.outbox.push(ZabEffect::Commit(batch));
@@ -202,13 +202,13 @@ impl ZabContext {
     }
 
     /// Discards the in-memory state of batches after `to`.
-    pub fn forget_after(&mut self, to: LogPosition) {
+    pub(super) fn forget_after(&mut self, to: LogPosition) {
         self.log.truncate(to);
         self.voters.forget_after(to.zxid);
         self.watermarks.on_truncate(to.zxid);
     }
 
-    pub fn on_snapshot_installed(&mut self, pointer: SnapshotPointer) {
+    pub(super) fn on_snapshot_installed(&mut self, pointer: SnapshotPointer) {
         falconer_wire::mark!("peer snapshot installed");
         assert!(self.storing, "the last chunk was being stored");
         self.incoming = None;
@@ -220,17 +220,17 @@ impl ZabContext {
     }
 
     /// Returns how long the oldest write has been waiting to become durable; 0 on a sole server.
-    pub fn disk_lag_ms(&self) -> u64 {
+    pub(super) fn disk_lag_ms(&self) -> u64 {
         self.log.unsynced().0.filter(|_| !self.voters.is_alone()).map_or(0, |since_ms| self.now_ms.saturating_sub(since_ms))
     }
 
     /// Returns how long the leader's oldest write may wait to become durable.
-    pub fn disk_stall_ms(&self) -> u64 {
+    pub(super) fn disk_stall_ms(&self) -> u64 {
         self.timeouts.disk_stall_ms(self.log.committed() > self.log.durable().zxid, self.now_ms)
     }
 
     /// Whether a leader must step down with this lag, or with the bytes that are not durable yet.
-    pub fn is_lag_excessive(&self, lag_ms: u64) -> bool {
+    pub(super) fn is_lag_excessive(&self, lag_ms: u64) -> bool {
         let long = lag_ms >= self.config.disk_stall_ms && lag_ms >= self.disk_stall_ms();
         let lags = long || self.log.unsynced().1 > self.config.disk_lag_bytes_max;
         lags && !self.voters.is_alone() && !mutant!(SlowDiskLeadsOn)

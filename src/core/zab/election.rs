@@ -31,7 +31,7 @@ pub(super) struct EpochLimit {
 
 impl EpochLimit {
     /// Whether `epoch` is reachable by now, at one election per heartbeat.
-    pub fn allows(&self, epoch: u32, now_ms: u64, heartbeat_ms: u64) -> bool {
+    pub(super) fn allows(&self, epoch: u32, now_ms: u64, heartbeat_ms: u64) -> bool {
         let held = now_ms.saturating_sub(self.since_ms) / heartbeat_ms.max(1);
         epoch < u32::MAX && u64::from(epoch) <= u64::from(self.from) + EPOCHS_MISSED_MAX + held
     }
@@ -75,7 +75,7 @@ pub(super) struct EpochVote {
 
 impl EpochVote {
     /// Returns the zxid at which the voter's log ends.
-    pub fn last(&self) -> Zxid {
+    pub(super) fn last(&self) -> Zxid {
         self.table.last().map_or(Zxid::ZERO, |last| last.zxid)
     }
 }
@@ -87,14 +87,14 @@ pub(super) struct PreVoteLease {
 }
 
 impl PreVoteLease {
-    pub fn holder(&self) -> u16 {
+    pub(super) fn holder(&self) -> u16 {
         self.to.1
     }
 }
 
 impl ZabRole {
     /// Handles a pre-vote request.
-    pub fn on_pre_vote(&mut self, cx: &mut ZabContext, peer: u16, round: u64, last: LogPosition, members: Zxid) {
+    pub(super) fn on_pre_vote(&mut self, cx: &mut ZabContext, peer: u16, round: u64, last: LogPosition, members: Zxid) {
         // The request shows that the peer no longer follows this server.
         if let Some(learners) = self.learners_mut() {
             learners.remove(peer);
@@ -138,7 +138,7 @@ impl ZabRole {
         }
     }
 
-    pub fn on_pre_vote_response(&mut self, cx: &mut ZabContext, peer: u16, round: u64, response: PreVoteResponse) {
+    pub(super) fn on_pre_vote_response(&mut self, cx: &mut ZabContext, peer: u16, round: u64, response: PreVoteResponse) {
         if response.member {
             cx.watermarks.notify_if_behind(&mut cx.outbox, peer, response.last.zxid);
         }
@@ -153,7 +153,7 @@ impl ZabRole {
     }
 
     /// Handles a candidate's vote request or a leader's invitation.
-    pub fn on_new_epoch(&mut self, cx: &mut ZabContext, peer: u16, call: EpochCall) {
+    pub(super) fn on_new_epoch(&mut self, cx: &mut ZabContext, peer: u16, call: EpochCall) {
         let EpochCall { epoch, term, cluster, last, members, version } = call;
         if !cx.supports(version) {
             return cx.disconnect(peer, "epoch uses an unsupported protocol version");
@@ -185,7 +185,7 @@ impl ZabRole {
 
     /// Handles a granted `AckEpoch`, whose promise is durable on the sender: a vote for a candidate, or a request to sync for a leader
     /// or a relay.
-    pub fn on_vote_granted(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: EpochVote) {
+    pub(super) fn on_vote_granted(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: EpochVote) {
         match (&mut *self, cx.watermarks.check_disk(&mut cx.outbox, peer, &vote)) {
             (ZabRole::Candidate(candidate), DiskState::Current | DiskState::RolledBack) => {
                 let next = candidate.on_vote_granted(cx, peer, epoch, vote);
@@ -200,7 +200,7 @@ impl ZabRole {
 
 impl ZabContext {
     /// Notes where the log of `peer` ends, if `message` says so.
-    pub fn note_reported_log(&mut self, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn note_reported_log(&mut self, peer: u16, message: &PeerMessage<'_>) {
         let (PeerMessage::PreVote { last, .. } | PeerMessage::PreVoteReply { last, .. } | PeerMessage::NewEpoch { last, .. }) = *message
         else {
             return;
@@ -217,7 +217,7 @@ impl ZabContext {
         }
     }
 
-    pub fn is_quorum_by_itself(&self) -> bool {
+    pub(super) fn is_quorum_by_itself(&self) -> bool {
         self.voters.is_quorum(|server| server == self.me())
     }
 
@@ -238,7 +238,7 @@ impl ZabContext {
 
     /// Whether `peer` may lead: it is a voter, or its membership is not older than ours. A newer one may make it a voter. If ours removes
     /// it, the peer has not seen that commit and needs a quorum of both memberships; its log may be the only one that they accept.
-    pub fn may_lead(&self, peer: u16, members: Zxid) -> bool {
+    pub(super) fn may_lead(&self, peer: u16, members: Zxid) -> bool {
         let is_leaving = members == self.voters.version() && members > Zxid::ZERO;
         self.voters.is_voter(peer) || members > self.voters.version() || is_leaving
     }
@@ -290,7 +290,7 @@ impl ZabContext {
 
     /// Returns the delay before campaigning after the leader is lost. The connected voter with the highest id starts at once and the others
     /// follow at short intervals, which avoids split votes and waiting for a server that is down.
-    pub fn campaign_delay_ms(&self, lost_leader: Option<u16>) -> u64 {
+    pub(super) fn campaign_delay_ms(&self, lost_leader: Option<u16>) -> u64 {
         let before_us = |peer: &u16| *peer > self.me() && Some(*peer) != lost_leader && self.voters.is_voter(*peer);
         self.outbox.peers().filter(before_us).count() as u64 * self.config.heartbeat_ms / CAMPAIGN_SLOTS_PER_HEARTBEAT
     }
@@ -300,7 +300,7 @@ impl ZabContext {
         if self.is_voter() { self.voters.version() } else { Zxid::ZERO }
     }
 
-    pub fn request_pre_vote(&mut self, peer: u16, round: u64, last: LogPosition) {
+    pub(super) fn request_pre_vote(&mut self, peer: u16, round: u64, last: LogPosition) {
         if self.voters.is_voter(peer) {
             self.timeouts.on_pre_vote_sent(peer, round, self.now_ms);
         }
@@ -309,7 +309,7 @@ impl ZabContext {
     }
 
     /// Sends a vote request or an invitation.
-    pub fn send_new_epoch(&mut self, peer: u16, epoch: u32, term: EpochKind) {
+    pub(super) fn send_new_epoch(&mut self, peer: u16, epoch: u32, term: EpochKind) {
         let (cluster, last, members) = (self.disk.promise().cluster, self.log.durable(), self.voters.version());
         self.outbox.send(peer, &PeerMessage::NewEpoch { epoch, term, cluster, last, members, version: self.version() });
     }

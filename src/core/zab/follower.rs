@@ -91,7 +91,7 @@ impl std::fmt::Display for HistoryConflict {
 impl FollowerState {
     /// Starts following `leader` and promises its epoch. A vote always goes to the candidate itself, even if this server later uses a
     /// relay, because the candidate's membership may list it as a voter.
-    pub fn start(cx: &mut ZabContext, leader: u16, call: EpochCall) -> FollowerState {
+    pub(super) fn start(cx: &mut ZabContext, leader: u16, call: EpochCall) -> FollowerState {
         let (epoch, joined_late) = (call.epoch, call.term == EpochKind::Established);
         cx.back_off_if_rejoining(leader, epoch);
         cx.log.clear_queue();
@@ -125,7 +125,7 @@ impl FollowerState {
     }
 
     /// Stops following, before the server starts looking.
-    pub fn stop(&mut self, cx: &mut ZabContext, cause: Cause) {
+    pub(super) fn stop(&mut self, cx: &mut ZabContext, cause: Cause) {
         self.withdraw_relay_offer(cx);
         cx.log.clear_queue();
         if let Cause::LeaderSteppedDown(_) = cause {
@@ -135,7 +135,7 @@ impl FollowerState {
         cx.outbox.push(ZabEffect::Change(RoleChange::Lost));
     }
 
-    pub fn assert_invariants(&self, cx: &ZabContext) {
+    pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         assert!(self.epoch >= cx.disk.promise().epoch, "a follower has promised no later epoch");
         if self.stage != FollowerStage::Promising {
             assert_eq!(self.epoch, cx.disk.promise().epoch, "a follower reports its log only once its promise is durable");
@@ -147,28 +147,28 @@ impl FollowerState {
         self.observers.assert_invariants(cx);
     }
 
-    pub fn status(&self) -> RoleStatus {
+    pub(super) fn status(&self) -> RoleStatus {
         RoleStatus::Following { leader: self.leader, serving: self.serving }
     }
 
     /// Whether the ensemble has a leader without this server, which does not serve yet.
-    pub fn is_dispensable(&self) -> bool {
+    pub(super) fn is_dispensable(&self) -> bool {
         self.joined_late && !self.serving
     }
 
     /// Returns how long the promise, or else the next batch, has been waiting for the disk.
-    pub fn disk_wait_ms(&self, cx: &ZabContext) -> u64 {
+    pub(super) fn disk_wait_ms(&self, cx: &ZabContext) -> u64 {
         if self.stage == FollowerStage::Promising { cx.now_ms.saturating_sub(self.requested_ms) } else { cx.log.stalled_ms(cx.now_ms) }
     }
 
     // ---- inputs
 
-    pub fn deadline_ms(&self, cx: &ZabContext) -> u64 {
+    pub(super) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
         if self.source == NO_SERVER { self.relay.wait_until_ms } else { self.source_deadline_ms(cx) }
     }
 
     #[must_use]
-    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+    pub(super) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if let Some(next) = self.check_source(cx) {
             return Some(next);
         }
@@ -177,19 +177,19 @@ impl FollowerState {
         None
     }
 
-    pub fn flush(&mut self, cx: &mut ZabContext) {
+    pub(super) fn flush(&mut self, cx: &mut ZabContext) {
         self.flush_relay(cx);
         self.send_ack(cx);
     }
 
-    pub fn keep_alive(&mut self, cx: &mut ZabContext) {
+    pub(super) fn keep_alive(&mut self, cx: &mut ZabContext) {
         self.observers.send_commits(cx, true);
         self.request_ack();
         self.send_ack(cx);
     }
 
     #[must_use]
-    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) -> Option<NextRole> {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) -> Option<NextRole> {
         let is_source = |epoch| peer == self.source && epoch == self.epoch && self.stage != FollowerStage::Promising;
         match message {
             PeerMessage::Append { epoch, committed, round, batch } if is_source(epoch) => self.on_append(cx, committed, round, batch),
@@ -208,7 +208,7 @@ impl FollowerState {
     }
 
     #[must_use]
-    pub fn on_peer_down(&mut self, cx: &mut ZabContext, peer: u16) -> Option<NextRole> {
+    pub(super) fn on_peer_down(&mut self, cx: &mut ZabContext, peer: u16) -> Option<NextRole> {
         if peer == self.leader {
             return Some(NextRole::Looking(PreVoteDelay::Ranked, Cause::LeaderLinkClosed(peer)));
         }
@@ -226,17 +226,17 @@ impl FollowerState {
 
     /// Handles a voter's report that the leader of epoch `ended` stepped down. Its own `StepDown` may still be in flight.
     #[must_use]
-    pub fn on_epoch_ended(&self, cx: &ZabContext, peer: u16, ended: u32) -> Option<NextRole> {
+    pub(super) fn on_epoch_ended(&self, cx: &ZabContext, peer: u16, ended: u32) -> Option<NextRole> {
         (self.epoch <= ended && cx.voters.is_voter(peer)).then(|| self.on_step_down(cx, Some(peer)))
     }
 
-    pub fn on_log_durable(&mut self, cx: &mut ZabContext) {
+    pub(super) fn on_log_durable(&mut self, cx: &mut ZabContext) {
         self.request_ack();
         self.send_ack_epoch(cx);
     }
 
     /// If the promise `admits` this disk, tells the leader that this server counts towards quorums again.
-    pub fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
+    pub(super) fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
         if admits && self.stage != FollowerStage::Promising {
             cx.outbox.send(self.leader, &PeerMessage::Counts { epoch: self.epoch });
         }
@@ -255,7 +255,7 @@ impl FollowerState {
     }
 
     /// Reports our log to the source once the log and the promise are durable.
-    pub fn send_ack_epoch(&mut self, cx: &mut ZabContext) {
+    pub(super) fn send_ack_epoch(&mut self, cx: &mut ZabContext) {
         let FollowerState { leader, source, epoch, attempt, .. } = *self;
         if self.stage != FollowerStage::Promising || source == NO_SERVER {
             return;
@@ -367,19 +367,19 @@ impl FollowerState {
         cx.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
     }
 
-    pub fn on_chunk_stored(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer, end: u64) {
+    pub(super) fn on_chunk_stored(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer, end: u64) {
         self.send_ack_epoch(cx);
         if self.stage == FollowerStage::Snapshot(pointer) && cx.incoming == Some((pointer, end)) && end < pointer.bytes {
             self.request_chunk(cx, pointer, end);
         }
     }
 
-    pub fn on_snapshot_failed(&mut self, cx: &mut ZabContext) {
+    pub(super) fn on_snapshot_failed(&mut self, cx: &mut ZabContext) {
         self.send_ack_epoch(cx);
         cx.outbox.push(ZabEffect::Disconnect { peer: self.source, why: "cannot store the peer's snapshot" });
     }
 
-    pub fn on_snapshot_installed(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
+    pub(super) fn on_snapshot_installed(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer) {
         if self.stage == FollowerStage::Snapshot(pointer) {
             (self.stage, self.progress_ms) = (FollowerStage::Active, cx.now_ms);
             self.request_ack();
@@ -410,7 +410,7 @@ impl FollowerState {
     }
 
     /// Advances the commit zxid to the leader's, as far as our log reaches.
-    pub fn advance_commit(&mut self, cx: &mut ZabContext) {
+    pub(super) fn advance_commit(&mut self, cx: &mut ZabContext) {
         if self.stage != FollowerStage::Active && !mutant!(TakesCommitForDivergedLog) {
             return;
         }
@@ -428,7 +428,7 @@ impl FollowerState {
     }
 
     /// Schedules an `Ack` for the end of this loop iteration.
-    pub fn request_ack(&mut self) {
+    pub(super) fn request_ack(&mut self) {
         self.ack_due = true;
     }
 

@@ -18,59 +18,59 @@ pub(super) struct DiskIdentity {
 }
 
 impl DiskIdentity {
-    pub fn new(start: &ZabStartState) -> DiskIdentity {
+    pub(super) fn new(start: &ZabStartState) -> DiskIdentity {
         let ZabStartState { incarnation: id, promise, after_damage: replaces_corrupt_disk, founds: is_declared_new, .. } = *start;
         DiskIdentity { id, promise, writing: None, admitted_at: None, replaces_corrupt_disk, is_declared_new }
     }
 
-    pub fn id(&self) -> u128 {
+    pub(super) fn id(&self) -> u128 {
         self.id
     }
 
     /// See [`ZabStartState::after_damage`].
-    pub fn replaces_corrupt_disk(&self) -> bool {
+    pub(super) fn replaces_corrupt_disk(&self) -> bool {
         self.replaces_corrupt_disk
     }
 
     /// See [`ZabStartState::founds`].
-    pub fn is_declared_new(&self) -> bool {
+    pub(super) fn is_declared_new(&self) -> bool {
         self.is_declared_new
     }
 
-    pub fn promise(&self) -> EpochPromise {
+    pub(super) fn promise(&self) -> EpochPromise {
         self.promise
     }
 
     /// Whether this disk's votes and acknowledgements count towards a quorum.
-    pub fn is_member(&self) -> bool {
+    pub(super) fn is_member(&self) -> bool {
         self.promise.member
     }
 
-    pub fn is_writing_promise(&self) -> bool {
+    pub(super) fn is_writing_promise(&self) -> bool {
         self.writing.is_some()
     }
 
-    pub fn start_promise(&mut self, promise: EpochPromise) {
+    pub(super) fn start_promise(&mut self, promise: EpochPromise) {
         assert!(self.writing.is_none() && promise.epoch >= self.promise.epoch);
         self.writing = Some(promise);
     }
 
     /// Notes that `promise` is durable, and returns the one that it replaces.
-    pub fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
+    pub(super) fn complete_promise(&mut self, promise: EpochPromise) -> EpochPromise {
         assert_eq!(self.writing.take(), Some(promise), "one promise at a time");
         std::mem::replace(&mut self.promise, promise)
     }
 
-    pub fn awaits_admission(&self) -> bool {
+    pub(super) fn awaits_admission(&self) -> bool {
         !self.promise.member && self.admitted_at.is_none()
     }
 
-    pub fn admit(&mut self, zxid: Zxid) {
+    pub(super) fn admit(&mut self, zxid: Zxid) {
         self.admitted_at.get_or_insert(zxid);
     }
 
     /// Whether the admission can be persisted now that the log is `durable` this far.
-    pub fn is_admission_due(&self, durable: Zxid) -> bool {
+    pub(super) fn is_admission_due(&self, durable: Zxid) -> bool {
         self.admitted_at.is_some_and(|zxid| durable >= zxid) && !self.promise.member && self.writing.is_none()
     }
 }

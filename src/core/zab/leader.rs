@@ -52,7 +52,7 @@ pub(super) struct LeaderState {
 
 impl LeaderState {
     /// Starts leading, and synchronises the servers that have voted.
-    pub fn start(cx: &mut ZabContext, epoch: u32, first: u32, votes: &BTreeMap<u16, EpochVote>) -> LeaderState {
+    pub(super) fn start(cx: &mut ZabContext, epoch: u32, first: u32, votes: &BTreeMap<u16, EpochVote>) -> LeaderState {
         assert_eq!((cx.disk.promise().epoch, cx.disk.promise().to), (epoch, u64::from(cx.me())), "a leader's own promise is durable");
         assert!(epoch > cx.log.appended().zxid.epoch(), "an epoch is never used twice");
         cx.restart.end_grace_period();
@@ -77,7 +77,7 @@ impl LeaderState {
         leader
     }
 
-    pub fn assert_invariants(&self, cx: &ZabContext) {
+    pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         let promise = cx.disk.promise();
         assert_eq!((promise.epoch, promise.to, promise.member), (self.epoch, u64::from(cx.me()), true), "a leader keeps its own promise");
         assert_eq!(self.established, cx.log.committed().epoch() == self.epoch, "a leader is established once (e,0) is committed");
@@ -86,18 +86,18 @@ impl LeaderState {
         self.learners.assert_invariants(cx);
     }
 
-    pub fn status(&self) -> RoleStatus {
+    pub(super) fn status(&self) -> RoleStatus {
         RoleStatus::Leading { epoch: self.epoch, established: self.established }
     }
 
     // ---- inputs
 
-    pub fn deadline_ms(&self, cx: &ZabContext) -> u64 {
+    pub(super) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
         if cx.is_lag_excessive(cx.disk_lag_ms()) { cx.now_ms } else { self.next_beat_ms }
     }
 
     #[must_use]
-    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+    pub(super) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if let Some(next) = self.check_disk_lag(cx).or_else(|| self.check_quorum(cx)) {
             return Some(next);
         }
@@ -113,7 +113,7 @@ impl LeaderState {
         None
     }
 
-    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
         match *message {
             PeerMessage::Ack { epoch, upto, round, full } if epoch == self.epoch => {
                 // Only the leader can check the round: a relay may be behind the observer's previous source.
@@ -134,7 +134,7 @@ impl LeaderState {
         }
     }
 
-    pub fn flush(&mut self, cx: &mut ZabContext) {
+    pub(super) fn flush(&mut self, cx: &mut ZabContext) {
         if !std::mem::take(&mut self.beat_wanted) {
             return self.learners.send_commits(cx, false);
         }
@@ -163,7 +163,7 @@ impl LeaderState {
     }
 
     /// Commits what is durable on a quorum. Batches of earlier epochs commit only together with (e,0).
-    pub fn advance_commit(&mut self, cx: &mut ZabContext) {
+    pub(super) fn advance_commit(&mut self, cx: &mut ZabContext) {
         let durable = if mutant!(LeaderCountsUnconfirmed) { cx.log.appended() } else { cx.log.durable() };
         let reached = self.reached(cx, durable.zxid, |learner| learner.acked);
         if reached <= cx.log.committed() || reached < Zxid::begin(self.epoch) && !mutant!(CommitsOldEpochsByCounting) {
@@ -212,7 +212,7 @@ impl LeaderState {
     // ---- joining servers
 
     /// Invites a server that is not following yet.
-    pub fn invite(&self, cx: &mut ZabContext, peer: u16) {
+    pub(super) fn invite(&self, cx: &mut ZabContext, peer: u16) {
         // Observers that can use a relay wait until relays are available.
         let waits = cx.config.relays && !self.established && !cx.voters.is_voter(peer);
         if self.learners.get(peer).is_none() && !waits {
@@ -226,7 +226,7 @@ impl LeaderState {
         }
     }
 
-    pub fn on_sync_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
+    pub(super) fn on_sync_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
         if epoch == self.epoch {
             self.beat_wanted = true;
             self.learners.start_sync(cx, peer, vote);
@@ -249,7 +249,7 @@ impl LeaderState {
         }
     }
 
-    pub fn next_admission(&mut self) -> Option<(u16, u128)> {
+    pub(super) fn next_admission(&mut self) -> Option<(u16, u128)> {
         let is_due = |learner: &Learner| !learner.counts && !learner.admission_proposed && learner.has_joined(self.epoch);
         let (server, learner) = self.learners.iter_mut().find(|(_, learner)| is_due(learner))?;
         learner.admission_proposed = true;
@@ -265,7 +265,7 @@ impl LeaderState {
         }
     }
 
-    pub fn has_caught_up(&self, cx: &ZabContext, server: u16) -> bool {
+    pub(super) fn has_caught_up(&self, cx: &ZabContext, server: u16) -> bool {
         let has_joined = match server == cx.me() {
             // Our own disk may be the slow one.
             true => cx.log.durable().zxid >= Zxid::begin(self.epoch),
@@ -276,16 +276,16 @@ impl LeaderState {
 
     // ---- heartbeats
 
-    pub fn barrier(&mut self) -> u64 {
+    pub(super) fn barrier(&mut self) -> u64 {
         self.beat_wanted = true;
         self.learners.round + 1
     }
 
-    pub fn confirmed_round(&self, cx: &ZabContext) -> u64 {
+    pub(super) fn confirmed_round(&self, cx: &ZabContext) -> u64 {
         self.reached(cx, self.learners.round, |learner| learner.round)
     }
 
-    pub fn round_sent_ms(&self, round: u64) -> Option<u64> {
+    pub(super) fn round_sent_ms(&self, round: u64) -> Option<u64> {
         self.rounds.iter().rfind(|(sampled, _)| *sampled <= round).map(|(_, sent_ms)| *sent_ms)
     }
 
@@ -298,13 +298,13 @@ impl LeaderState {
         }
     }
 
-    pub fn on_sign_of_life(&mut self, cx: &ZabContext, peer: u16) {
+    pub(super) fn on_sign_of_life(&mut self, cx: &ZabContext, peer: u16) {
         if let Some(learner) = self.learners.get_mut(peer) {
             learner.received_ms = cx.now_ms;
         }
     }
 
-    pub fn on_own_stall(&mut self, stall: OwnStall) {
+    pub(super) fn on_own_stall(&mut self, stall: OwnStall) {
         self.learners.iter_mut().for_each(|(_, learner)| stall.discount(&mut learner.received_ms));
     }
 
@@ -337,7 +337,7 @@ impl LeaderState {
 
     /// Steps down if the local disk lags too far.
     #[must_use]
-    pub fn check_disk_lag(&self, cx: &ZabContext) -> Option<NextRole> {
+    pub(super) fn check_disk_lag(&self, cx: &ZabContext) -> Option<NextRole> {
         let lag_ms = cx.disk_lag_ms();
         cx.is_lag_excessive(lag_ms).then(|| {
             falconer_wire::mark!("leader steps down because its disk lags");
@@ -347,12 +347,12 @@ impl LeaderState {
 
     // ---- epoch renewal
 
-    pub fn has_led_since(&self, epoch: u32) -> bool {
+    pub(super) fn has_led_since(&self, epoch: u32) -> bool {
         let first = if mutant!(ForgetsForwardedOnRenewal) { self.epoch } else { self.first };
         (first..=self.epoch).contains(&epoch)
     }
 
-    pub fn request_epoch_after(&mut self, epoch: u32) {
+    pub(super) fn request_epoch_after(&mut self, epoch: u32) {
         self.renew_to = self.renew_to.max(Some(epoch + 1));
     }
 
@@ -364,13 +364,13 @@ impl LeaderState {
         }
     }
 
-    pub fn wants_renewal(&self) -> bool {
+    pub(super) fn wants_renewal(&self) -> bool {
         self.renew_to.is_some()
     }
 
     /// Campaigns for the requested epoch once the disk is idle.
     #[must_use]
-    pub fn renew(&self, cx: &ZabContext) -> Option<NextRole> {
+    pub(super) fn renew(&self, cx: &ZabContext) -> Option<NextRole> {
         let epoch = self.renew_to.filter(|_| cx.is_disk_idle() && !cx.disk.is_writing_promise())?;
         falconer_wire::mark!("leader renews its epoch");
         let (cluster, supporters) = (cx.disk.promise().cluster, self.learners.ids().collect());

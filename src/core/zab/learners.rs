@@ -72,15 +72,15 @@ pub(super) struct Learners {
 }
 
 impl Learners {
-    pub fn of_leader(epoch: u32) -> Learners {
+    pub(super) fn of_leader(epoch: u32) -> Learners {
         Learners { epoch, leads: true, round: 0, by_id: BTreeMap::new() }
     }
 
-    pub fn of_relay(epoch: u32) -> Learners {
+    pub(super) fn of_relay(epoch: u32) -> Learners {
         Learners { leads: false, ..Learners::of_leader(epoch) }
     }
 
-    pub fn assert_invariants(&self, cx: &ZabContext) {
+    pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         for (peer, learner) in self.iter() {
             assert_ne!(peer, cx.me(), "a server does not replicate to itself");
             assert_eq!(
@@ -99,36 +99,36 @@ impl Learners {
         }
     }
 
-    pub fn get(&self, peer: u16) -> Option<&Learner> {
+    pub(super) fn get(&self, peer: u16) -> Option<&Learner> {
         self.by_id.get(&peer)
     }
 
-    pub fn get_mut(&mut self, peer: u16) -> Option<&mut Learner> {
+    pub(super) fn get_mut(&mut self, peer: u16) -> Option<&mut Learner> {
         self.by_id.get_mut(&peer)
     }
 
-    pub fn ids(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn ids(&self) -> impl Iterator<Item = u16> {
         self.by_id.keys().copied()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u16, &Learner)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u16, &Learner)> {
         self.by_id.iter().map(|(peer, learner)| (*peer, learner))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (u16, &mut Learner)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u16, &mut Learner)> {
         self.by_id.iter_mut().map(|(peer, learner)| (*peer, learner))
     }
 
-    pub fn remove(&mut self, peer: u16) {
+    pub(super) fn remove(&mut self, peer: u16) {
         self.by_id.remove(&peer);
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.by_id.clear();
     }
 
     /// Returns the oldest zxid after which a learner still needs the log, so that one snapshot is not followed by another.
-    pub fn oldest_needed(&self) -> Option<Zxid> {
+    pub(super) fn oldest_needed(&self) -> Option<Zxid> {
         let needs = |learner: &Learner| match learner.stage {
             LearnerStage::Live => Some(learner.cursor.zxid),
             LearnerStage::Snapshot(pointer) => Some(pointer.position.zxid),
@@ -137,7 +137,7 @@ impl Learners {
         self.by_id.values().filter_map(needs).min()
     }
 
-    pub fn stats(&self, cx: &ZabContext) -> Vec<LearnerStats> {
+    pub(super) fn stats(&self, cx: &ZabContext) -> Vec<LearnerStats> {
         let stats = |(server, learner): (u16, &Learner)| {
             let (last, relay) = match learner.stage {
                 LearnerStage::Relayed(relay) => (learner.sent_commit, encode_optional_id(Some(relay))),
@@ -158,7 +158,7 @@ impl Learners {
 
     /// Disconnects learners whose acknowledgements have stalled. Exempts those with a full disk, which reconnecting would not help, and
     /// those fetching a snapshot.
-    pub fn drop_stuck_learners(&mut self, cx: &mut ZabContext) {
+    pub(super) fn drop_stuck_learners(&mut self, cx: &mut ZabContext) {
         let (now_ms, join_ms, ack_ms) = (cx.now_ms, cx.config.join_stall_ms, cx.config.ack_stall_ms);
         let first = Zxid::begin(self.epoch);
         for (peer, learner) in &mut self.by_id {
@@ -178,7 +178,7 @@ impl Learners {
     // ---- synchronisation
 
     /// Handles the messages that a leader and a relay treat alike.
-    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
         match *message {
             PeerMessage::NeedSnapshot { epoch } if epoch == self.epoch => self.start_snapshot(cx, peer),
             PeerMessage::SnapshotWanted { epoch, zxid, offset } if epoch == self.epoch => self.on_chunk_request(cx, peer, zxid, offset),
@@ -199,7 +199,7 @@ impl Learners {
     }
 
     /// Starts syncing a learner that has promised our epoch and reported its log.
-    pub fn start_sync(&mut self, cx: &mut ZabContext, peer: u16, vote: &EpochVote) {
+    pub(super) fn start_sync(&mut self, cx: &mut ZabContext, peer: u16, vote: &EpochVote) {
         let last = *vote.table.last().expect("decoding rejects an empty epoch table");
         // The observer's previous source in this epoch was ahead of us. We will catch up.
         let is_ahead = last.zxid > cx.log.appended().zxid && last.zxid.epoch() == self.epoch && !self.leads;
@@ -256,7 +256,7 @@ impl Learners {
         }
     }
 
-    pub fn on_chunk_read(&mut self, cx: &mut ZabContext, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
+    pub(super) fn on_chunk_read(&mut self, cx: &mut ZabContext, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
         let epoch = self.epoch;
         let fetches = |l: &&mut Learner| matches!(l.stage, LearnerStage::Snapshot(p) if p == pointer);
         let Some(learner) = self.get_mut(peer).filter(fetches) else { return };
@@ -270,14 +270,14 @@ impl Learners {
 
     // ---- sending batches
 
-    pub fn replicate_to_all(&mut self, cx: &mut ZabContext) {
+    pub(super) fn replicate_to_all(&mut self, cx: &mut ZabContext) {
         for (peer, learner) in &mut self.by_id {
             learner.replicate(cx, *peer, (self.epoch, self.round), send_limit(cx, self.leads, *peer));
         }
     }
 
     /// Call after a commit, before which observers receive nothing.
-    pub fn replicate_to_observers(&mut self, cx: &mut ZabContext) {
+    pub(super) fn replicate_to_observers(&mut self, cx: &mut ZabContext) {
         for (peer, learner) in &mut self.by_id {
             if !cx.voters.is_voter(*peer) {
                 learner.replicate(cx, *peer, (self.epoch, self.round), send_limit(cx, self.leads, *peer));
@@ -286,14 +286,14 @@ impl Learners {
     }
 
     /// Sends the batches that the learner may receive, as far as its window allows.
-    pub fn replicate_to(&mut self, cx: &mut ZabContext, peer: u16) {
+    pub(super) fn replicate_to(&mut self, cx: &mut ZabContext, peer: u16) {
         if let Some(learner) = self.by_id.get_mut(&peer) {
             learner.replicate(cx, peer, (self.epoch, self.round), send_limit(cx, self.leads, peer));
         }
     }
 
     /// Sends the commit zxid to learners that have not received it with a batch, or to all of them if `beat` is set.
-    pub fn send_commits(&mut self, cx: &mut ZabContext, beat: bool) {
+    pub(super) fn send_commits(&mut self, cx: &mut ZabContext, beat: bool) {
         let (epoch, round, committed) = (self.epoch, self.round, cx.log.committed());
         let mut concerned = BTreeSet::new();
         for (peer, learner) in self.by_id.iter_mut().filter(|(_, l)| !l.is_relayed() && (beat || l.sent_commit < committed)) {
@@ -305,7 +305,7 @@ impl Learners {
         }
     }
 
-    pub fn on_batches_read(&mut self, cx: &mut ZabContext, token: u64, batches: Option<Vec<Batch>>) {
+    pub(super) fn on_batches_read(&mut self, cx: &mut ZabContext, token: u64, batches: Option<Vec<Batch>>) {
         let Some((&peer, learner)) = self.by_id.iter_mut().find(|(_, learner)| learner.log_read == Some(token)) else { return };
         let limit = send_limit(cx, self.leads, peer);
         learner.log_read = None;
@@ -322,7 +322,7 @@ impl Learners {
     }
 
     /// Handles a learner's acknowledgement. Returns true if it covers batches; the caller then commits what it can, and replicates more.
-    pub fn on_ack(&mut self, cx: &mut ZabContext, peer: u16, upto: LogPosition, round: u64, full: bool) -> bool {
+    pub(super) fn on_ack(&mut self, cx: &mut ZabContext, peer: u16, upto: LogPosition, round: u64, full: bool) -> bool {
         let Some(learner) = self.by_id.get_mut(&peer) else { return false };
         (learner.received_ms, learner.round, learner.full) = (cx.now_ms, learner.round.max(round), full);
         if upto.zxid == Zxid::ZERO {
@@ -398,17 +398,17 @@ impl Learner {
         }
     }
 
-    pub fn is_relayed(&self) -> bool {
+    pub(super) fn is_relayed(&self) -> bool {
         matches!(self.stage, LearnerStage::Relayed(_))
     }
 
     /// Whether the learner has the first record of `epoch`, and receives batches rather than a snapshot.
-    pub fn has_joined(&self, epoch: u32) -> bool {
+    pub(super) fn has_joined(&self, epoch: u32) -> bool {
         !matches!(self.stage, LearnerStage::Snapshot(_)) && self.acked >= Zxid::begin(epoch)
     }
 
     /// Whether the learner receives live batches directly from this server, counts towards quorums and has disk space.
-    pub fn could_lead(&self) -> bool {
+    pub(super) fn could_lead(&self) -> bool {
         self.counts && !self.full && matches!(self.stage, LearnerStage::Live)
     }
 

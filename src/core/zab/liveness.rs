@@ -41,7 +41,7 @@ pub(super) struct OwnStall {
 
 impl OwnStall {
     /// Moves the time of a peer's last message forward, so that the stall does not count as its silence.
-    pub fn discount(self, received_ms: &mut u64) {
+    pub(super) fn discount(self, received_ms: &mut u64) {
         *received_ms = (*received_ms + self.length_ms).min(self.end_ms).max(*received_ms);
     }
 }
@@ -56,18 +56,18 @@ pub(super) struct LoopActivity {
 }
 
 impl LoopActivity {
-    pub fn new(now_ms: u64) -> LoopActivity {
+    pub(super) fn new(now_ms: u64) -> LoopActivity {
         LoopActivity { iteration_ms: now_ms, kept_alive_ms: now_ms, next_large_request_ms: 0 }
     }
 
     /// Returns the stall before this iteration, if it is late.
-    pub fn begin_iteration(&mut self, config: &ZabConfig, now_ms: u64) -> Option<OwnStall> {
+    pub(super) fn begin_iteration(&mut self, config: &ZabConfig, now_ms: u64) -> Option<OwnStall> {
         let due_ms = std::mem::replace(&mut self.iteration_ms, now_ms) + WAKE_BEATS * config.heartbeat_ms;
         (now_ms > due_ms).then(|| OwnStall { length_ms: now_ms - due_ms, end_ms: now_ms })
     }
 
     /// Returns whether a heartbeat is due in place of an iteration, and if so counts it as sent.
-    pub fn take_keep_alive(&mut self, config: &ZabConfig, now_ms: u64) -> bool {
+    pub(super) fn take_keep_alive(&mut self, config: &ZabConfig, now_ms: u64) -> bool {
         let quiet_since_ms = self.iteration_ms.max(self.kept_alive_ms);
         let is_due = now_ms >= quiet_since_ms + config.heartbeat_ms && now_ms < self.iteration_ms + config.ack_stall_ms;
         if is_due {
@@ -79,12 +79,12 @@ impl LoopActivity {
 
 impl ZabContext {
     /// Whether the ensemble takes large requests, and none was announced within the election timeout.
-    pub fn may_announce_large_request(&self, now_ms: u64) -> bool {
+    pub(super) fn may_announce_large_request(&self, now_ms: u64) -> bool {
         self.version() >= version::LARGE_TRANSACTIONS && now_ms >= self.activity.next_large_request_ms
     }
 
     /// Makes every server allow for the pauses that a large request causes.
-    pub fn announce_large_request(&mut self, now_ms: u64) {
+    pub(super) fn announce_large_request(&mut self, now_ms: u64) {
         if !self.may_announce_large_request(now_ms) {
             return;
         }
@@ -97,13 +97,13 @@ impl ZabContext {
     }
 
     /// Returns how long a link may receive nothing before it is closed.
-    pub fn link_timeout_ms(&self) -> u64 {
+    pub(super) fn link_timeout_ms(&self) -> u64 {
         let minimum_ms = LINK_TIMEOUTS * self.config.election_timeout_ms;
         (LINK_TIMEOUTS * self.timeouts.longest_silence_ms(self.now_ms)).min(self.config.ack_stall_ms).max(minimum_ms)
     }
 
     /// Backs off if this server is about to rejoin the leader that it has just left: that leader was slow, not dead.
-    pub fn back_off_if_rejoining(&mut self, leader: u16, epoch: u32) {
+    pub(super) fn back_off_if_rejoining(&mut self, leader: u16, epoch: u32) {
         if let Some(left) = self.abandoned.take()
             && (left.server, left.epoch) == (leader, epoch)
             && self.now_ms < left.at_ms + self.config.ack_stall_ms

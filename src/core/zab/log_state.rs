@@ -27,12 +27,12 @@ pub(super) struct LogState {
 
 impl LogState {
     /// Starts from a durable log. `pending` holds its batches after `committed`.
-    pub fn new(positions: Positions, committed: Zxid, pending: Vec<Arc<Batch>>) -> LogState {
+    pub(super) fn new(positions: Positions, committed: Zxid, pending: Vec<Arc<Batch>>) -> LogState {
         let (durable, recent, queue, unsynced) = (positions.last(), pending.into(), VecDeque::new(), VecDeque::new());
         LogState { positions, durable, committed, published: committed, queue, queued_since_ms: 0, recent, unsynced, unsynced_bytes: 0 }
     }
 
-    pub fn assert_invariants(&self) {
+    pub(super) fn assert_invariants(&self) {
         let appended = self.appended();
         assert!(
             self.published <= self.committed && self.committed <= appended.zxid,
@@ -45,82 +45,82 @@ impl LogState {
         assert!(self.queue.front().is_none_or(|batch| batch.header().prev_chain == appended.chain), "queued batches continue the log");
     }
 
-    pub fn positions(&self) -> &Positions {
+    pub(super) fn positions(&self) -> &Positions {
         &self.positions
     }
 
-    pub fn appended(&self) -> LogPosition {
+    pub(super) fn appended(&self) -> LogPosition {
         self.positions.last()
     }
 
-    pub fn durable(&self) -> LogPosition {
+    pub(super) fn durable(&self) -> LogPosition {
         self.durable
     }
 
-    pub fn committed(&self) -> Zxid {
+    pub(super) fn committed(&self) -> Zxid {
         self.committed
     }
 
-    pub fn published(&self) -> Zxid {
+    pub(super) fn published(&self) -> Zxid {
         self.published
     }
 
     /// Whether the whole log is durable and no batch is queued.
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.durable == self.appended() && self.queue.is_empty()
     }
 
     /// Returns when the oldest batch that is not durable was appended, and the size of all such batches.
-    pub fn unsynced(&self) -> (Option<u64>, usize) {
+    pub(super) fn unsynced(&self) -> (Option<u64>, usize) {
         (self.unsynced.front().map(|(_, since_ms, _)| *since_ms), self.unsynced_bytes)
     }
 
     /// Returns when the oldest batch after `after` and up to `upto` that is not durable was appended.
-    pub fn unsynced_since_ms(&self, after: Zxid, upto: Zxid) -> Option<u64> {
+    pub(super) fn unsynced_since_ms(&self, after: Zxid, upto: Zxid) -> Option<u64> {
         let (zxid, since_ms, _) = self.unsynced.get(self.unsynced.partition_point(|(zxid, ..)| *zxid <= after))?;
         (*zxid <= upto).then_some(*since_ms)
     }
 
     /// Returns the first batch after `zxid` that is still in memory.
-    pub fn recent_after(&self, zxid: Zxid) -> Option<&Arc<Batch>> {
+    pub(super) fn recent_after(&self, zxid: Zxid) -> Option<&Arc<Batch>> {
         self.recent.get(self.recent.partition_point(|batch| batch.position().zxid <= zxid))
     }
 
     // ---- received batches
 
     /// Returns the position that the next received batch must continue.
-    pub fn received(&self) -> LogPosition {
+    pub(super) fn received(&self) -> LogPosition {
         self.queue.back().map_or(self.appended(), Batch::position)
     }
 
-    pub fn enqueue(&mut self, batch: Batch, now_ms: u64) {
+    pub(super) fn enqueue(&mut self, batch: Batch, now_ms: u64) {
         if self.queue.is_empty() {
             self.queued_since_ms = now_ms;
         }
         self.queue.push_back(batch);
     }
 
-    pub fn dequeue(&mut self, now_ms: u64) -> Option<Batch> {
+    pub(super) fn dequeue(&mut self, now_ms: u64) -> Option<Batch> {
         self.queued_since_ms = now_ms;
         self.queue.pop_front()
     }
 
-    pub fn next_queued(&self) -> Option<&Batch> {
+    pub(super) fn next_queued(&self) -> Option<&Batch> {
         self.queue.front()
     }
 
-    pub fn clear_queue(&mut self) {
+    pub(super) fn clear_queue(&mut self) {
         self.queue.clear();
     }
 
     /// Returns how long the log has taken none of the queued batches.
-    pub fn stalled_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn stalled_ms(&self, now_ms: u64) -> u64 {
         if self.queue.is_empty() { 0 } else { now_ms.saturating_sub(self.queued_since_ms) }
     }
 
     // ---- progress
 
-    pub fn append(&mut self, batch: Arc<Batch>, now_ms: u64) {
+    pub(super) fn append(&mut self, batch: Arc<Batch>, now_ms: u64) {
         self.positions.push(batch.position());
         // One large node must not look like a disk that lags.
         let bytes = batch.frame().len().min(FRAME_BYTES_BASIC_MAX);
@@ -129,7 +129,7 @@ impl LogState {
         self.recent.push_back(batch);
     }
 
-    pub fn on_durable(&mut self, position: LogPosition) {
+    pub(super) fn on_durable(&mut self, position: LogPosition) {
         assert!(self.positions.has(position), "a durable position must have been appended");
         self.durable = position;
         while let Some((_, _, bytes)) = self.unsynced.pop_front_if(|(zxid, ..)| *zxid <= position.zxid) {
@@ -138,19 +138,19 @@ impl LogState {
     }
 
     /// Raises the commit zxid to `zxid`, as far as the log reaches.
-    pub fn commit(&mut self, zxid: Zxid) {
+    pub(super) fn commit(&mut self, zxid: Zxid) {
         self.committed = self.committed.max(zxid.min(self.appended().zxid));
     }
 
     /// Returns the next committed batch. Each is returned once, in order.
-    pub fn publish(&mut self) -> Option<Arc<Batch>> {
+    pub(super) fn publish(&mut self) -> Option<Arc<Batch>> {
         let batch = self.recent_after(self.published).filter(|batch| batch.position().zxid <= self.committed)?.clone();
         self.published = batch.position().zxid;
         Some(batch)
     }
 
     /// Drops durable, published batches from memory. Call after sending to observers, which would otherwise need a log read.
-    pub fn release(&mut self) {
+    pub(super) fn release(&mut self) {
         let upto = self.durable.zxid.min(self.published);
         while self.recent.pop_front_if(|batch| batch.position().zxid <= upto).is_some() {}
     }
@@ -158,7 +158,7 @@ impl LogState {
     // ---- removal
 
     /// Discards the batches after `to`.
-    pub fn truncate(&mut self, to: LogPosition) {
+    pub(super) fn truncate(&mut self, to: LogPosition) {
         assert!(to.zxid >= self.committed, "committed batches must not be discarded");
         self.positions.truncate(to);
         if self.durable.zxid > to.zxid {
@@ -171,12 +171,12 @@ impl LogState {
     }
 
     /// Forgets the batches before `base`, whose segments were removed.
-    pub fn trim(&mut self, base: LogPosition) {
+    pub(super) fn trim(&mut self, base: LogPosition) {
         self.positions.trim(base);
     }
 
     /// Replaces the log by a snapshot that ends at `base`.
-    pub fn restart(&mut self, base: LogPosition) {
+    pub(super) fn restart(&mut self, base: LogPosition) {
         assert!(self.queue.is_empty(), "no batch is queued while a snapshot replaces the log");
         *self = LogState::new(Positions::new([base]), self.committed.max(base.zxid), Vec::new());
     }

@@ -12,24 +12,24 @@ use falconer_wire::mutant;
 impl ZabContext {
     /// Whether a history is known to exist outside this log: the disk replaces a corrupt one, or this server is empty and a server outside
     /// its voters has data.
-    pub fn knows_of_history(&self) -> bool {
+    pub(super) fn knows_of_history(&self) -> bool {
         self.disk.replaces_corrupt_disk() && !mutant!(DamagedServersFound) || self.is_empty() && self.bootstrap.is_history_elsewhere()
     }
 
     /// Whether this server holds a history that no ensemble has replicated yet, such as a standalone server's.
-    pub fn has_unreplicated_history(&self) -> bool {
+    pub(super) fn has_unreplicated_history(&self) -> bool {
         self.disk.is_member() && !self.is_empty() && self.voters.has_logged_only(self.me()) && !self.watermarks.knows_peer_of(self.me())
     }
 
     /// Notes that a committed record has admitted this server's disk.
-    pub fn on_admitted(&mut self) {
+    pub(super) fn on_admitted(&mut self) {
         self.disk.admit(self.log.committed());
         self.persist_admission();
     }
 
     /// Persists that this disk is a member, once the record that admits it is durable here and no other promise is in flight.
     /// A member's log therefore never ends before its admission, which is how peers tell it from a retired disk.
-    pub fn persist_admission(&mut self) {
+    pub(super) fn persist_admission(&mut self) {
         if self.disk.is_admission_due(self.log.durable().zxid) {
             tracing::info!("caught up and readmitted to the quorum");
             falconer_wire::mark!("server with a new disk readmitted");

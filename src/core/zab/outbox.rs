@@ -12,46 +12,46 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub fn on_peer_up(&mut self, peer: u16, version: u16) {
+    pub(super) fn on_peer_up(&mut self, peer: u16, version: u16) {
         self.peers.insert(peer, version);
     }
 
-    pub fn on_peer_down(&mut self, peer: u16) {
+    pub(super) fn on_peer_down(&mut self, peer: u16) {
         self.peers.remove(&peer);
     }
 
-    pub fn is_up(&self, peer: u16) -> bool {
+    pub(super) fn is_up(&self, peer: u16) -> bool {
         self.peers.contains_key(&peer)
     }
 
     /// Returns the connected peers, sorted by id.
-    pub fn peers(&self) -> impl Iterator<Item = u16> + Clone + '_ {
+    pub(super) fn peers(&self) -> impl Iterator<Item = u16> + Clone + '_ {
         self.peers.keys().copied()
     }
 
     /// Returns the newest protocol version that `peer` supports, or 0 if it is not connected.
-    pub fn version_of(&self, peer: u16) -> u16 {
+    pub(super) fn version_of(&self, peer: u16) -> u16 {
         self.peers.get(&peer).copied().unwrap_or(0)
     }
 
-    pub fn send(&mut self, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn send(&mut self, peer: u16, message: &PeerMessage<'_>) {
         if self.is_up(peer) {
             self.push(ZabEffect::Send { peer, message: EncodedPeerMessage::new(message) });
         }
     }
 
     /// Sends `message` to the connected peers that satisfy `to`.
-    pub fn broadcast(&mut self, message: &PeerMessage<'_>, to: impl Fn(u16) -> bool) {
+    pub(super) fn broadcast(&mut self, message: &PeerMessage<'_>, to: impl Fn(u16) -> bool) {
         let message = EncodedPeerMessage::new(message);
         let peers = self.peers.keys().copied().filter(|peer| to(*peer));
         self.effects.extend(peers.map(|peer| ZabEffect::Send { peer, message: message.clone() }));
     }
 
-    pub fn push(&mut self, effect: ZabEffect) {
+    pub(super) fn push(&mut self, effect: ZabEffect) {
         self.effects.push_back(effect);
     }
 
-    pub fn pop(&mut self) -> Option<ZabEffect> {
+    pub(super) fn pop(&mut self) -> Option<ZabEffect> {
         self.effects.pop_front()
     }
 }

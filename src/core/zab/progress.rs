@@ -13,16 +13,16 @@ pub(super) struct CatchUpProgress {
 }
 
 impl CatchUpProgress {
-    pub fn new(committed: Zxid, now_ms: u64) -> CatchUpProgress {
+    pub(super) fn new(committed: Zxid, now_ms: u64) -> CatchUpProgress {
         CatchUpProgress { goal: committed, since_ms: now_ms, was_in_time: false }
     }
 
-    pub fn keeps_up(&self, now_ms: u64, timeout_ms: u64) -> bool {
+    pub(super) fn keeps_up(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.was_in_time && now_ms <= self.since_ms + timeout_ms
     }
 
     /// Records that the learner's log is durable up to `acked`.
-    pub fn acknowledged(&mut self, acked: Zxid, committed: Zxid, now_ms: u64, timeout_ms: u64) {
+    pub(super) fn acknowledged(&mut self, acked: Zxid, committed: Zxid, now_ms: u64, timeout_ms: u64) {
         if acked >= self.goal {
             self.was_in_time = acked >= committed || now_ms <= self.since_ms + timeout_ms;
             (self.goal, self.since_ms) = (committed, now_ms);

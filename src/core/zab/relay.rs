@@ -26,16 +26,16 @@ pub(super) struct RelayOffers {
 
 impl RelayOffers {
     /// Drops the offer of a disconnected peer.
-    pub fn forget(&mut self, peer: u16) {
+    pub(super) fn forget(&mut self, peer: u16) {
         self.offers.remove(&peer);
     }
 
-    pub fn is_available(&self, peer: u16, epoch: u32, now_ms: u64) -> bool {
+    pub(super) fn is_available(&self, peer: u16, epoch: u32, now_ms: u64) -> bool {
         self.offers.get(&peer) == Some(&epoch) && self.avoided.get(&peer).is_none_or(|until_ms| now_ms >= *until_ms)
     }
 
     /// Handles a peer's announcement that it starts or stops relaying.
-    pub fn on_offer(&mut self, peer: u16, epoch: u32, on: bool) {
+    pub(super) fn on_offer(&mut self, peer: u16, epoch: u32, on: bool) {
         if on {
             self.offers.insert(peer, epoch);
         } else if self.offers.get(&peer) == Some(&epoch) {
@@ -43,14 +43,14 @@ impl RelayOffers {
         }
     }
 
-    pub fn avoid(&mut self, peer: u16, until_ms: u64) {
+    pub(super) fn avoid(&mut self, peer: u16, until_ms: u64) {
         if self.offers.contains_key(&peer) {
             self.avoided.insert(peer, until_ms);
         }
     }
 
     /// Returns the preferred relay, or the leader if there is none.
-    pub fn best_source(&self, cx: &ZabContext, leader: u16, epoch: u32) -> u16 {
+    pub(super) fn best_source(&self, cx: &ZabContext, leader: u16, epoch: u32) -> u16 {
         if self.is_available(leader, epoch, cx.now_ms) {
             return leader;
         }

@@ -36,22 +36,22 @@ pub(super) struct LogRepair {
 }
 
 impl LogRepair {
-    pub fn new(range: CorruptRange, now_ms: u64) -> LogRepair {
+    pub(super) fn new(range: CorruptRange, now_ms: u64) -> LogRepair {
         let (without, refused) = (BTreeSet::new(), BTreeSet::new());
         LogRepair { range, batches: Vec::new(), bytes: 0, last_peer: 0, waits: false, next_ms: now_ms, without, refused, led_ms: None }
     }
 
     /// Returns the last batch still missing, if any.
-    pub fn missing(&self) -> Option<MissingBatch> {
+    pub(super) fn missing(&self) -> Option<MissingBatch> {
         let missing = self.batches.last().map_or(self.range.last, |batch| MissingBatch::before(batch.header()));
         (missing.chain != self.range.after.chain).then_some(missing)
     }
 
-    pub fn deadline_ms(&self) -> u64 {
+    pub(super) fn deadline_ms(&self) -> u64 {
         self.next_ms
     }
 
-    pub fn tick(&mut self, cx: &mut ZabContext) {
+    pub(super) fn tick(&mut self, cx: &mut ZabContext) {
         if cx.now_ms >= self.next_ms {
             self.waits = false;
             self.send_repair_request(cx);
@@ -59,7 +59,7 @@ impl LogRepair {
     }
 
     /// Handles repair responses, and notes whether the peers have a leader.
-    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
         match message {
             PeerMessage::Lends(missing, batch) => self.on_response(cx, peer, missing, batch),
             PeerMessage::NewEpoch { term: EpochKind::Established, members, .. } if cx.may_lead(peer, members) => {
@@ -70,7 +70,7 @@ impl LogRepair {
     }
 
     /// Sends a repair request to the next peer, unless one is in flight.
-    pub fn send_repair_request(&mut self, cx: &mut ZabContext) {
+    pub(super) fn send_repair_request(&mut self, cx: &mut ZabContext) {
         let (now_ms, timeout_ms) = (cx.now_ms, cx.timeouts.response_ms(cx.now_ms));
         if self.next_ms == u64::MAX || self.waits && cx.outbox.is_up(self.last_peer) {
             return;
@@ -146,13 +146,13 @@ impl fmt::Display for LogRepair {
 /// A server in any role serves the repair requests of its peers.
 impl ZabContext {
     /// Handles a repair request. At most one per peer is in flight.
-    pub fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
+    pub(super) fn on_repair_request(&mut self, peer: u16, missing: MissingBatch) {
         if self.finding_for.insert(peer) {
             self.outbox.push(ZabEffect::Find { peer, missing });
         }
     }
 
-    pub fn send_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
+    pub(super) fn send_repair_response(&mut self, peer: u16, missing: MissingBatch, batch: Option<Arc<Batch>>) {
         self.finding_for.remove(&peer);
         if self.outbox.is_up(peer) {
             self.outbox.push(ZabEffect::Send { peer, message: EncodedPeerMessage::lends(missing, batch) });

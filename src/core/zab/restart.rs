@@ -26,24 +26,24 @@ enum Grace {
 }
 
 impl RestartGuard {
-    pub fn new(protects: bool) -> RestartGuard {
+    pub(super) fn new(protects: bool) -> RestartGuard {
         RestartGuard { grace: Grace::NotStarted, reports: BTreeMap::new(), is_complete: !protects || mutant!(RestartedServerVotesAtOnce) }
     }
 
     /// Whether to wait for a voter that may have a longer log. The wait starts with the first call.
-    pub fn is_in_grace_period(&mut self, now_ms: u64, length_ms: u64) -> bool {
+    pub(super) fn is_in_grace_period(&mut self, now_ms: u64, length_ms: u64) -> bool {
         if let Grace::NotStarted = self.grace {
             self.grace = Grace::Until(now_ms + length_ms);
         }
         matches!(self.grace, Grace::Until(end_ms) if now_ms < end_ms)
     }
 
-    pub fn end_grace_period(&mut self) {
+    pub(super) fn end_grace_period(&mut self) {
         self.grace = Grace::Over;
     }
 
     /// Notes where the log of a voter or a leader ends. A shorter log replaces an earlier report: the peer has dropped the rest.
-    pub fn on_report(&mut self, peer: u16, last: Zxid, is_leader: bool) {
+    pub(super) fn on_report(&mut self, peer: u16, last: Zxid, is_leader: bool) {
         if let Some(reported) = self.reports.get_mut(&peer) {
             *reported = last.min(*reported);
         } else if !self.is_complete {
@@ -55,17 +55,17 @@ impl RestartGuard {
     }
 
     /// Completes the reports if they overlap every quorum.
-    pub fn check_overlap(&mut self, voters: &VoterConfig, own: u16) {
+    pub(super) fn check_overlap(&mut self, voters: &VoterConfig, own: u16) {
         self.is_complete = self.is_complete || voters.overlaps_every_quorum(own, |peer| self.reports.contains_key(&peer));
     }
 
     /// Whether this server may vote for a log that ends at `last`, its own included.
-    pub fn permits(&self, last: Zxid) -> bool {
+    pub(super) fn permits(&self, last: Zxid) -> bool {
         self.is_complete && self.reports.values().all(|reported| *reported <= last)
     }
 
     /// Explains to an operator why this server, whose log ends at `last`, does not campaign.
-    pub fn no_leader_reason(&self, last: Zxid, unresponsive: &str) -> Option<String> {
+    pub(super) fn no_leader_reason(&self, last: Zxid, unresponsive: &str) -> Option<String> {
         (!self.permits(last) && !unresponsive.is_empty()).then(|| {
             format!(
                 "replication.rollback_protection is on, and this server cannot yet rule out that its disk is an old copy; no response \

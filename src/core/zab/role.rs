@@ -50,7 +50,7 @@ pub(super) enum PreVoteDelay {
 }
 
 impl ZabRole {
-    pub fn status(&self) -> RoleStatus {
+    pub(super) fn status(&self) -> RoleStatus {
         match self {
             ZabRole::Looking(_) | ZabRole::Candidate(_) | ZabRole::Repairing(_) => RoleStatus::Looking,
             ZabRole::Leader(leader) => leader.status(),
@@ -58,36 +58,36 @@ impl ZabRole {
         }
     }
 
-    pub fn leader(&self) -> Option<&LeaderState> {
+    pub(super) fn leader(&self) -> Option<&LeaderState> {
         if let ZabRole::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    pub fn leader_mut(&mut self) -> Option<&mut LeaderState> {
+    pub(super) fn leader_mut(&mut self) -> Option<&mut LeaderState> {
         if let ZabRole::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    pub fn follower(&self) -> Option<&FollowerState> {
+    pub(super) fn follower(&self) -> Option<&FollowerState> {
         if let ZabRole::Follower(follower) = self { Some(follower) } else { None }
     }
 
-    pub fn follower_mut(&mut self) -> Option<&mut FollowerState> {
+    pub(super) fn follower_mut(&mut self) -> Option<&mut FollowerState> {
         if let ZabRole::Follower(follower) = self { Some(follower) } else { None }
     }
 
-    pub fn repair(&self) -> Option<&LogRepair> {
+    pub(super) fn repair(&self) -> Option<&LogRepair> {
         if let ZabRole::Repairing(repair) = self { Some(repair) } else { None }
     }
 
-    pub fn is_leader(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.leader().is_some()
     }
 
-    pub fn follows(&self, peer: u16) -> bool {
+    pub(super) fn follows(&self, peer: u16) -> bool {
         self.follower().is_some_and(|follower| follower.leader == peer)
     }
 
     /// Returns the servers that a leader or a relay replicates to.
-    pub fn learners(&self) -> Option<&Learners> {
+    pub(super) fn learners(&self) -> Option<&Learners> {
         match self {
             ZabRole::Leader(leader) => Some(&leader.learners),
             ZabRole::Follower(follower) => Some(&follower.observers),
@@ -95,7 +95,7 @@ impl ZabRole {
         }
     }
 
-    pub fn learners_mut(&mut self) -> Option<&mut Learners> {
+    pub(super) fn learners_mut(&mut self) -> Option<&mut Learners> {
         match self {
             ZabRole::Leader(leader) => Some(&mut leader.learners),
             ZabRole::Follower(follower) => Some(&mut follower.observers),
@@ -104,7 +104,7 @@ impl ZabRole {
     }
 
     /// Returns the epoch that this server leads, or that it is moving to as the leader.
-    pub fn led_epoch(&self) -> Option<u32> {
+    pub(super) fn led_epoch(&self) -> Option<u32> {
         match self {
             ZabRole::Leader(leader) => Some(leader.epoch),
             ZabRole::Candidate(candidate) => candidate.renewed_epochs().map(|epochs| epochs.end),
@@ -114,7 +114,7 @@ impl ZabRole {
 
     /// Whether this server has led without interruption since `epoch`, including renewals. If so, a request forwarded in that epoch cannot
     /// have been overtaken by a later one.
-    pub fn has_led_since(&self, epoch: u32) -> bool {
+    pub(super) fn has_led_since(&self, epoch: u32) -> bool {
         match self {
             ZabRole::Leader(leader) => leader.has_led_since(epoch),
             ZabRole::Candidate(candidate) => candidate.renewed_epochs().is_some_and(|epochs| epochs.contains(&epoch)),
@@ -122,7 +122,7 @@ impl ZabRole {
         }
     }
 
-    pub fn assert_invariants(&self, cx: &ZabContext) {
+    pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         assert!(cx.log.next_queued().is_none() || self.follower().is_some(), "only a follower queues batches");
         assert!(cx.conflict.is_none() || matches!(self, ZabRole::Looking(_)), "a server with a conflicting history takes no role");
         match self {
@@ -136,7 +136,7 @@ impl ZabRole {
 
     // ---- inputs
 
-    pub fn note_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
+    pub(super) fn note_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16, message: &PeerMessage<'_>) {
         match self {
             ZabRole::Leader(leader) if is_sign_of_life(message) => leader.on_sign_of_life(cx, peer),
             ZabRole::Follower(follower) if is_sign_of_life(message) || follower.is_repeated_invitation(message) => {
@@ -147,7 +147,7 @@ impl ZabRole {
     }
 
     /// Passes a message to the current role. A role ignores messages that are meant for another one.
-    pub fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
+    pub(super) fn on_message(&mut self, cx: &mut ZabContext, peer: u16, message: PeerMessage<'_>) {
         let next = match self {
             ZabRole::Leader(leader) => return leader.on_message(cx, peer, &message),
             ZabRole::Follower(follower) => follower.on_message(cx, peer, message),
@@ -158,7 +158,7 @@ impl ZabRole {
         self.change(cx, next);
     }
 
-    pub fn on_log_durable(&mut self, cx: &mut ZabContext) {
+    pub(super) fn on_log_durable(&mut self, cx: &mut ZabContext) {
         let next = match self {
             ZabRole::Leader(leader) => return leader.advance_commit(cx),
             ZabRole::Follower(follower) => return follower.on_log_durable(cx),
@@ -170,7 +170,7 @@ impl ZabRole {
     }
 
     /// `admits`: the promise has made this disk a member.
-    pub fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
+    pub(super) fn on_promise_durable(&mut self, cx: &mut ZabContext, admits: bool) {
         let next = match self {
             ZabRole::Follower(follower) => return follower.on_promise_durable(cx, admits),
             ZabRole::Candidate(candidate) => candidate.send_vote_requests(cx),
@@ -183,7 +183,7 @@ impl ZabRole {
     // ---- role changes
 
     #[inline]
-    pub fn change(&mut self, cx: &mut ZabContext, next: Option<NextRole>) {
+    pub(super) fn change(&mut self, cx: &mut ZabContext, next: Option<NextRole>) {
         match next {
             None => {}
             Some(NextRole::Looking(delay, cause)) => self.become_looking(cx, delay, cause),
@@ -200,7 +200,7 @@ impl ZabRole {
     }
 
     /// Gives up the current role. A server with a full disk waits an extra election timeout, so that the others go first.
-    pub fn become_looking(&mut self, cx: &mut ZabContext, delay: PreVoteDelay, cause: Cause) {
+    pub(super) fn become_looking(&mut self, cx: &mut ZabContext, delay: PreVoteDelay, cause: Cause) {
         let (timeout_ms, successor) = (cx.timeouts.response_ms(cx.now_ms), self.leader().and_then(|leader| leader.best_successor(cx)));
         let delay_ms = match (delay, successor) {
             (PreVoteDelay::Successor(first), _) if first == cx.me() => 0,
@@ -224,7 +224,7 @@ impl ZabRole {
     }
 
     /// Accepts the vote request or the invitation of `leader`. An epoch renewal does not disconnect clients.
-    pub fn become_follower(&mut self, cx: &mut ZabContext, leader: u16, call: EpochCall) {
+    pub(super) fn become_follower(&mut self, cx: &mut ZabContext, leader: u16, call: EpochCall) {
         if !self.follows(leader) && !matches!(self, ZabRole::Looking(_)) {
             self.become_looking(cx, PreVoteDelay::Ranked, Cause::Superseded(leader));
         }

@@ -66,7 +66,7 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    pub fn new(config: &ZabConfig) -> Timeouts {
+    pub(super) fn new(config: &ZabConfig) -> Timeouts {
         let minimum_ms = config.election_timeout_ms;
         Timeouts {
             heartbeat_ms: config.heartbeat_ms,
@@ -86,13 +86,13 @@ impl Timeouts {
 
     // ---- measurements
 
-    pub fn on_round_trip(&mut self, peer: u16, sent_ms: u64, now_ms: u64) {
+    pub(super) fn on_round_trip(&mut self, peer: u16, sent_ms: u64, now_ms: u64) {
         if !mutant!(IgnoresRoundTrips) {
             self.round_trips.insert(peer, Decaying { ms: now_ms.saturating_sub(sent_ms), measured_ms: now_ms });
         }
     }
 
-    pub fn on_pre_vote_sent(&mut self, peer: u16, round: u64, now_ms: u64) {
+    pub(super) fn on_pre_vote_sent(&mut self, peer: u16, round: u64, now_ms: u64) {
         if self.pre_votes.len() == PRE_VOTES_KEPT {
             self.pre_votes.pop_front();
         }
@@ -100,56 +100,56 @@ impl Timeouts {
     }
 
     /// Measures the round trip of a pre-vote, even if its round has ended.
-    pub fn on_pre_vote_reply(&mut self, peer: u16, round: u64, now_ms: u64) {
+    pub(super) fn on_pre_vote_reply(&mut self, peer: u16, round: u64, now_ms: u64) {
         let Some(index) = self.pre_votes.iter().position(|sent| (sent.0, sent.1) == (peer, round)) else { return };
         let (_, _, sent_ms) = self.pre_votes.remove(index).expect("the index was just found");
         self.pre_votes.retain(|sent| sent.0 != peer || sent.2 >= sent_ms);
         self.on_round_trip(peer, sent_ms, now_ms);
     }
 
-    pub fn on_peer_down(&mut self, peer: u16) {
+    pub(super) fn on_peer_down(&mut self, peer: u16) {
         self.round_trips.remove(&peer);
         self.pre_votes.retain(|sent| sent.0 != peer);
     }
 
     /// Records a silence that has ended.
-    pub fn on_silence(&mut self, of: Silence, silent_ms: u64, now_ms: u64) {
+    pub(super) fn on_silence(&mut self, of: Silence, silent_ms: u64, now_ms: u64) {
         self.lateness[of as usize].raise(silent_ms.saturating_sub(self.heartbeat_ms), now_ms, self.half_life_ms);
     }
 
     /// Doubles a timeout that has expired, as far as the limit allows.
-    pub fn back_off(&mut self, of: Silence, expired_ms: u64, now_ms: u64) {
+    pub(super) fn back_off(&mut self, of: Silence, expired_ms: u64, now_ms: u64) {
         let lateness_ms = (2 * expired_ms).saturating_sub(self.heartbeat_ms).div_ceil(DELAY_FACTOR);
         self.lateness[of as usize].raise(lateness_ms, now_ms, self.half_life_ms);
     }
 
     /// Raises the timeouts to about `syncLimit`, from where they decay as usual.
-    pub fn expect_pauses(&mut self, now_ms: u64) {
+    pub(super) fn expect_pauses(&mut self, now_ms: u64) {
         for measured in self.lateness.iter_mut().chain([&mut self.commit]) {
             measured.raise(self.sync_limit_ms / DELAY_FACTOR, now_ms, self.half_life_ms);
         }
     }
 
-    pub fn on_commit(&mut self, took_ms: u64, now_ms: u64) {
+    pub(super) fn on_commit(&mut self, took_ms: u64, now_ms: u64) {
         self.commit.raise(took_ms, now_ms, self.half_life_ms);
     }
 
-    pub fn on_disk_write(&mut self, took_ms: u64) {
+    pub(super) fn on_disk_write(&mut self, took_ms: u64) {
         self.writes_ms = [self.writes_ms[1], Some(took_ms)];
     }
 
-    pub fn on_campaign_timeout(&mut self) {
+    pub(super) fn on_campaign_timeout(&mut self) {
         self.failed_campaigns = (self.failed_campaigns + 1).min(16);
     }
 
-    pub fn on_leader_established(&mut self) {
+    pub(super) fn on_leader_established(&mut self) {
         self.failed_campaigns = 0;
     }
 
     // ---- estimates
 
     /// Whether `peer` has yet to answer a pre-vote of `round`.
-    pub fn awaits_pre_vote_reply(&self, peer: u16, round: u64) -> bool {
+    pub(super) fn awaits_pre_vote_reply(&self, peer: u16, round: u64) -> bool {
         self.pre_votes.iter().any(|sent| (sent.0, sent.1) == (peer, round))
     }
 
@@ -173,34 +173,34 @@ impl Timeouts {
     }
 
     /// Returns how long `peer` may be silent.
-    pub fn silence_ms(&self, of: Silence, peer: u16, now_ms: u64) -> u64 {
+    pub(super) fn silence_ms(&self, of: Silence, peer: u16, now_ms: u64) -> u64 {
         self.allowing_for(self.lateness[of as usize].get(now_ms, self.half_life_ms).max(self.round_trip_ms(peer, now_ms)))
     }
 
     /// Returns the longest time for which any peer may be silent.
-    pub fn longest_silence_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn longest_silence_ms(&self, now_ms: u64) -> u64 {
         let lateness = self.lateness.map(|lateness| lateness.get(now_ms, self.half_life_ms));
         self.allowing_for(lateness.into_iter().fold(self.slowest_round_trip_ms(now_ms), u64::max))
     }
 
     /// Returns how long to wait for responses that need no disk write.
-    pub fn response_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn response_ms(&self, now_ms: u64) -> u64 {
         self.allowing_for(self.slowest_round_trip_ms(now_ms))
     }
 
     /// Returns how long to wait for a write to become durable on the other servers.
-    pub fn write_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn write_ms(&self, now_ms: u64) -> u64 {
         let disks_ms = self.disk_ms().max(self.commit.get(now_ms, self.half_life_ms));
         (self.response_ms(now_ms) + WRITES_IN_A_ROW * disks_ms).min(self.sync_limit_ms)
     }
 
     /// Returns how long `peer` may need, after its pre-vote was granted, to persist its promise and request the vote.
-    pub fn pre_vote_lease_ms(&self, peer: u16, now_ms: u64) -> u64 {
+    pub(super) fn pre_vote_lease_ms(&self, peer: u16, now_ms: u64) -> u64 {
         (self.heartbeat_ms + self.round_trip_ms(peer, now_ms) + WRITES_IN_A_ROW * self.disk_ms()).min(self.sync_limit_ms)
     }
 
     /// Returns how long a candidate waits for votes. The voters' disks may be slower than its own, so each failure doubles the time.
-    pub fn campaign_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn campaign_ms(&self, now_ms: u64) -> u64 {
         if mutant!(CampaignsNeverBackOff) {
             return 2 * self.minimum_ms;
         }
@@ -208,13 +208,13 @@ impl Timeouts {
     }
 
     /// Returns how long a leader that renews its epoch may wait for its own promise.
-    pub fn renewal_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn renewal_ms(&self, now_ms: u64) -> u64 {
         (2 * self.write_ms(now_ms)).max(self.disk_stall_ms)
     }
 
     /// Returns how long a leader's write may wait for its own disk. Another leader helps only if the other disks are much faster, so the
     /// limit grows with the time that they take. `is_committed`: they already have that write.
-    pub fn disk_stall_ms(&self, is_committed: bool, now_ms: u64) -> u64 {
+    pub(super) fn disk_stall_ms(&self, is_committed: bool, now_ms: u64) -> u64 {
         let limit_ms = self.sync_limit_ms.max(self.disk_stall_ms);
         match is_committed {
             _ if mutant!(SlowDisksDeposeLeader) => self.disk_stall_ms,

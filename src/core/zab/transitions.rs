@@ -46,7 +46,7 @@ pub(super) enum Cause {
 impl Cause {
     /// Whether a follower that gives up its leader for this reason must assume that the leader has crashed or hangs. A leader that stops
     /// in an orderly way steps down first.
-    pub fn is_leader_failure(self) -> bool {
+    pub(super) fn is_leader_failure(self) -> bool {
         match self {
             Cause::LeaderLinkClosed(_) => true,
             // The other followers may have noticed the silence first.
@@ -100,11 +100,11 @@ pub(super) struct Transitions {
 
 impl Transitions {
     /// Records that the server has just entered a role.
-    pub fn record(&mut self, to: RoleStatus, epoch: u32, cause: Cause) {
+    pub(super) fn record(&mut self, to: RoleStatus, epoch: u32, cause: Cause) {
         self.push(Transition { to, is_candidate: false, epoch, cause });
     }
 
-    pub fn record_campaign(&mut self, epoch: u32, cause: Cause) {
+    pub(super) fn record_campaign(&mut self, epoch: u32, cause: Cause) {
         self.push(Transition { to: RoleStatus::Looking, is_candidate: true, epoch, cause });
     }
 
@@ -117,7 +117,7 @@ impl Transitions {
     }
 
     /// Logs the role changes after the first `logged`, and returns the total.
-    pub fn log_after(&self, logged: u64) -> u64 {
+    pub(super) fn log_after(&self, logged: u64) -> u64 {
         let Transitions { recent, count, .. } = self;
         let first = recent.len().saturating_sub((count - logged) as usize);
         for &Transition { to, is_candidate, epoch, cause } in recent.range(first..) {
@@ -136,7 +136,7 @@ impl Transitions {
     }
 
     #[cfg(test)]
-    pub fn last_cause(&self) -> Cause {
+    pub(super) fn last_cause(&self) -> Cause {
         self.recent.back().expect("the start is recorded").cause
     }
 }

@@ -8,13 +8,13 @@ use falconer_wire::{mutant, version};
 
 impl ZabContext {
     /// Returns the protocol version of the current epoch. Newer features are neither sent nor logged.
-    pub fn version(&self) -> u16 {
+    pub(super) fn version(&self) -> u16 {
         self.disk.promise().version
     }
 
     /// Returns the protocol version for the next epoch. A member that is not connected blocks an upgrade, except in the
     /// `first` epoch, when it has no data yet.
-    pub fn next_version(&self, first: bool) -> u16 {
+    pub(super) fn next_version(&self, first: bool) -> u16 {
         let reads = |server| if server == self.me() { self.config.version } else { self.outbox.version_of(server) };
         let common =
             self.voters.servers().filter(|server| !first || *server == self.me()).chain(self.outbox.peers()).map(reads).min().unwrap_or(0);
@@ -23,14 +23,14 @@ impl ZabContext {
     }
 
     /// Whether this server can follow an epoch of `version`, even if it would not move to that version as the leader.
-    pub fn supports(&self, version: u16) -> bool {
+    pub(super) fn supports(&self, version: u16) -> bool {
         let newest = if self.config.version >= version::NEWEST { version::LARGE_TRANSACTIONS } else { self.config.version };
         version <= newest && version::usable_up_to(version) == version
     }
 
     /// Whether every server that would receive `members` can parse its ids. Release 0.1.0 accepts fewer ids, and a server that is down
     /// may still run it, unless `current` already rules that out.
-    pub fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
+    pub(super) fn are_ids_readable(&self, members: &Members, current: &Members) -> bool {
         let is_old = |server: &Member| IDS_OF_FIRST_RELEASE.contains(&server.id);
         let listed = members.servers().iter().filter(|server| is_old(server) && server.id != self.me()).map(|server| server.id);
         members.servers().iter().all(is_old)
@@ -39,7 +39,7 @@ impl ZabContext {
     }
 
     /// Disconnects peers that do not support the version that the ensemble has moved to since their handshake.
-    pub fn disconnect_outdated_peers(&mut self) {
+    pub(super) fn disconnect_outdated_peers(&mut self) {
         let is_older = |peer: &u16| self.outbox.version_of(*peer) < self.disk.promise().version;
         for peer in self.outbox.peers().filter(is_older).collect::<Vec<_>>() {
             self.disconnect(peer, "peer does not support the ensemble's protocol version");

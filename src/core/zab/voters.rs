@@ -54,12 +54,12 @@ pub fn members_in(batch: &Batch) -> Option<Members> {
 }
 
 impl VoterConfig {
-    pub fn new(settled: VersionedMembership) -> VoterConfig {
+    pub(super) fn new(settled: VersionedMembership) -> VoterConfig {
         VoterConfig { settled, proposed: None, logged: None }
     }
 
     /// Handles an appended batch. Its header carries the commit zxid at the time it was proposed, which may commit a pending change.
-    pub fn on_append(&mut self, batch: &Batch) {
+    pub(super) fn on_append(&mut self, batch: &Batch) {
         self.settle(batch.header().committed);
         if let Some(members) = members_in(batch) {
             falconer_wire::mark!("membership record appended");
@@ -69,7 +69,7 @@ impl VoterConfig {
     }
 
     /// Handles truncation of the log after `zxid`.
-    pub fn forget_after(&mut self, zxid: Zxid) {
+    pub(super) fn forget_after(&mut self, zxid: Zxid) {
         if self.proposed.take_if(|list| list.since > zxid).is_some() {
             falconer_wire::mark!("membership record truncated");
             self.logged = None;
@@ -77,30 +77,30 @@ impl VoterConfig {
     }
 
     /// Handles a commit up to `zxid`. Returns true if a new membership takes effect.
-    pub fn settle(&mut self, zxid: Zxid) -> bool {
+    pub(super) fn settle(&mut self, zxid: Zxid) -> bool {
         let committed = self.proposed.take_if(|list| list.since <= zxid);
         committed.map(|list| self.settled = list).is_some()
     }
 
     /// Adopts the membership of a snapshot that replaced the log.
-    pub fn replace(&mut self, list: VersionedMembership) {
+    pub(super) fn replace(&mut self, list: VersionedMembership) {
         self.settled = list;
         self.proposed = None;
         self.logged = None;
     }
 
     /// Whether a reconfiguration is in flight.
-    pub fn changes(&self) -> bool {
+    pub(super) fn changes(&self) -> bool {
         self.proposed.is_some()
     }
 
     /// Returns the zxid of the newest known membership.
-    pub fn version(&self) -> Zxid {
+    pub(super) fn version(&self) -> Zxid {
         self.proposed.as_ref().map_or(self.settled.since, |list| list.since)
     }
 
     /// Returns the zxid of the committed membership.
-    pub fn settled_since(&self) -> Zxid {
+    pub(super) fn settled_since(&self) -> Zxid {
         self.settled.since
     }
 
@@ -109,58 +109,58 @@ impl VoterConfig {
         [Some(&self.settled).filter(|_| !only_new), self.proposed.as_ref()].into_iter().flatten().map(|list| &list.ensemble)
     }
 
-    pub fn is_voter(&self, server: u16) -> bool {
+    pub(super) fn is_voter(&self, server: u16) -> bool {
         self.lists().any(|ensemble| ensemble.is_voter(server))
     }
 
     /// Returns the voters and observers of both memberships.
-    pub fn servers(&self) -> impl Iterator<Item = u16> + '_ {
+    pub(super) fn servers(&self) -> impl Iterator<Item = u16> + '_ {
         self.lists().flat_map(Ensemble::servers)
     }
 
     /// Returns the observers, sorted by id.
-    pub fn observers(&self) -> Vec<u16> {
+    pub(super) fn observers(&self) -> Vec<u16> {
         self.settled.ensemble.servers().filter(|server| !self.is_voter(*server)).collect()
     }
 
-    pub fn is_alone(&self) -> bool {
+    pub(super) fn is_alone(&self) -> bool {
         self.lists().all(Ensemble::is_alone)
     }
 
     /// Whether the voters that satisfy `has` form a quorum.
-    pub fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
+    pub(super) fn is_quorum(&self, has: impl Fn(u16) -> bool) -> bool {
         self.lists().all(|ensemble| ensemble.is_quorum(&has))
     }
 
     /// Whether the servers that satisfy `has` include, for every quorum, one of its servers other than `own`, as far as there are any.
-    pub fn overlaps_every_quorum(&self, own: u16, has: impl Fn(u16) -> bool) -> bool {
+    pub(super) fn overlaps_every_quorum(&self, own: u16, has: impl Fn(u16) -> bool) -> bool {
         let has_all = |ensemble: &Ensemble| ensemble.voters().all(|server| server == own || has(server));
         self.lists().all(|ensemble| has_all(ensemble) || !ensemble.is_quorum(|server| server == own || !has(server)))
     }
 
     /// Returns the voters of both memberships, sorted by id.
-    pub fn voters(&self) -> BTreeSet<u16> {
+    pub(super) fn voters(&self) -> BTreeSet<u16> {
         self.lists().flat_map(Ensemble::voters).collect()
     }
 
     /// Whether the log has never named a voter other than `server`, so the configured voters have not been agreed on.
-    pub fn has_logged_only(&self, server: u16) -> bool {
+    pub(super) fn has_logged_only(&self, server: u16) -> bool {
         self.settled.since == Zxid::ZERO && self.proposed.as_ref().is_none_or(|list| list.ensemble == Ensemble::alone(server))
     }
 
     /// Replaces the configured voters by `server` alone.
-    pub fn start_alone(&mut self, server: u16) {
+    pub(super) fn start_alone(&mut self, server: u16) {
         assert!(self.has_logged_only(server), "a logged membership changes only by joint consensus");
         self.settled.ensemble = Ensemble::alone(server);
     }
 
     /// Whether every voter satisfies `has`.
-    pub fn is_unanimous(&self, has: impl Fn(u16) -> bool) -> bool {
+    pub(super) fn is_unanimous(&self, has: impl Fn(u16) -> bool) -> bool {
         self.lists().flat_map(Ensemble::voters).all(has)
     }
 
     /// Returns the highest value that a quorum of each membership has reached, or the default if there is none.
-    pub fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(u16) -> T) -> T {
+    pub(super) fn reached<T: Ord + Copy + Default>(&self, value: impl Fn(u16) -> T) -> T {
         self.lists().map(|ensemble| ensemble.reached(&value)).min().unwrap_or_default()
     }
 }

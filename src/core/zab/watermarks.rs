@@ -48,13 +48,13 @@ pub(super) struct AckWatermarks {
 
 impl AckWatermarks {
     /// Starts from the watermarks in the superblock.
-    pub fn new(persisted: &[AckWatermark], next_ms: u64) -> AckWatermarks {
+    pub(super) fn new(persisted: &[AckWatermark], next_ms: u64) -> AckWatermarks {
         let known = persisted.iter().filter(|seen| seen.is_used() && !mutant!(ForgetsWhatItSaw));
         AckWatermarks { disks: known.map(|seen| (seen.server, *seen)).collect(), proposed: VecDeque::new(), is_dirty: false, next_ms }
     }
 
     /// Drops the watermark that the disk `disk_id` recorded as a standalone server without an id, now that it belongs to `server`.
-    pub fn forget_standalone(&mut self, server: u16, disk_id: u128) {
+    pub(super) fn forget_standalone(&mut self, server: u16, disk_id: u128) {
         self.disks.retain(|id, seen| *id != 0 || server == 0 || seen.incarnation != disk_id);
     }
 
@@ -85,22 +85,22 @@ impl AckWatermarks {
     }
 
     /// Whether a log of `server` that ends at `last` lacks writes that the server has acknowledged.
-    pub fn is_behind(&self, server: u16, last: Zxid) -> bool {
+    pub(super) fn is_behind(&self, server: u16, last: Zxid) -> bool {
         self.missed(server, last).is_some()
     }
 
     /// Returns the highest watermark. Watermarks are committed, so a shorter log must not lead.
-    pub fn highest(&self) -> Zxid {
+    pub(super) fn highest(&self) -> Zxid {
         self.disks.values().map(|seen| seen.zxid).max().filter(|_| !mutant!(LostAcksVote)).unwrap_or(Zxid::ZERO)
     }
 
     /// Returns the zxid up to which the given disk, whose log ends at `last`, is known to hold committed writes.
-    pub fn own_commits(&self, server: u16, disk_id: u128, last: Zxid) -> Zxid {
+    pub(super) fn own_commits(&self, server: u16, disk_id: u128, last: Zxid) -> Zxid {
         self.disks.get(&server).filter(|seen| seen.incarnation == disk_id && seen.zxid <= last).map_or(Zxid::ZERO, |seen| seen.zxid)
     }
 
     /// Whether a server other than `server` has acknowledged anything.
-    pub fn knows_peer_of(&self, server: u16) -> bool {
+    pub(super) fn knows_peer_of(&self, server: u16) -> bool {
         self.disks.keys().any(|known| *known != server)
     }
 
@@ -110,7 +110,7 @@ impl AckWatermarks {
     }
 
     /// Notes the `Admit` records of a batch that was appended to the log.
-    pub fn on_append(&mut self, batch: &Batch) {
+    pub(super) fn on_append(&mut self, batch: &Batch) {
         for txn in batch.txns() {
             if let ArchivedOp::Admit { server, incarnation } = &txn.op {
                 let (server, incarnation) = (server.to_native(), u128::from_le_bytes(*incarnation));
@@ -120,20 +120,20 @@ impl AckWatermarks {
     }
 
     /// Forgets the `Admit` records after `zxid`, which are no longer in the log.
-    pub fn on_truncate(&mut self, zxid: Zxid) {
+    pub(super) fn on_truncate(&mut self, zxid: Zxid) {
         self.proposed.retain(|admission| admission.zxid <= zxid);
     }
 
-    pub fn is_persist_due(&self, now_ms: u64) -> bool {
+    pub(super) fn is_persist_due(&self, now_ms: u64) -> bool {
         now_ms >= self.next_ms
     }
 
     /// Returns the lowest watermark among the servers that satisfy `has`.
-    pub fn lowest_of(&self, has: impl Fn(u16) -> bool) -> Option<Zxid> {
+    pub(super) fn lowest_of(&self, has: impl Fn(u16) -> bool) -> Option<Zxid> {
         self.disks.values().filter(|seen| has(seen.server)).map(|seen| seen.zxid).min()
     }
 
-    pub fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>, now_ms: u64) {
+    pub(super) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>, now_ms: u64) {
         admissions.for_each(|admission| self.admit(admission));
         if self.is_dirty {
             self.next_ms = now_ms;
@@ -141,21 +141,21 @@ impl AckWatermarks {
     }
 
     /// Drops all watermarks, because this empty server is about to take part in a different history.
-    pub fn clear(&mut self, outbox: &mut Outbox) {
+    pub(super) fn clear(&mut self, outbox: &mut Outbox) {
         if !std::mem::take(&mut self.disks).is_empty() {
             outbox.push(ZabEffect::Remember(Vec::new()));
         }
     }
 
     /// Sends all watermarks to a follower that cannot rely on the log for them: it gets a snapshot, or has a new disk.
-    pub fn send_all(&self, outbox: &mut Outbox, peer: u16) {
+    pub(super) fn send_all(&self, outbox: &mut Outbox, peer: u16) {
         if !self.disks.is_empty() {
             outbox.send(peer, &PeerMessage::Seen { disks: self.disks.values().copied().collect() });
         }
     }
 
     /// Sends `peer` its watermark if its log, which ends at `last`, is below it. The peer knows whether the watermark is that of its disk.
-    pub fn notify_if_behind(&self, outbox: &mut Outbox, peer: u16, last: Zxid) {
+    pub(super) fn notify_if_behind(&self, outbox: &mut Outbox, peer: u16, last: Zxid) {
         if let Some(seen) = self.missed(peer, last) {
             outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
         }
@@ -163,7 +163,7 @@ impl AckWatermarks {
 
     /// Checks the disk that `vote` comes from. Notifies a rolled-back or retired disk, unless the record that retires it may not be
     /// committed.
-    pub fn check_disk(&self, outbox: &mut Outbox, peer: u16, vote: &EpochVote) -> DiskState {
+    pub(super) fn check_disk(&self, outbox: &mut Outbox, peer: u16, vote: &EpochVote) -> DiskState {
         let last = vote.last();
         let missed = self.missed(peer, last).filter(|seen| seen.incarnation == vote.disk_id || !mutant!(RetiredDiskVotes));
         if let Some(seen) = missed.filter(|_| vote.member) {
@@ -181,7 +181,7 @@ impl AckWatermarks {
 /// The steps that involve this server's own disk. `leads` says whether it is the leader.
 impl ZabContext {
     /// Persists the watermarks if they have changed. A sole server persists only its own, by which startup detects an old copy of the log.
-    pub fn persist_watermarks(&mut self, leads: bool) {
+    pub(super) fn persist_watermarks(&mut self, leads: bool) {
         let (me, is_sole) = (self.me(), self.voters.is_alone() && leads);
         if is_sole {
             self.watermarks.raise(AckWatermark {
@@ -201,7 +201,7 @@ impl ZabContext {
     }
 
     /// Applies the `Admit` records that are committed by now, and persists the result before a snapshot can replace them.
-    pub fn commit_admissions(&mut self, leads: bool) {
+    pub(super) fn commit_admissions(&mut self, leads: bool) {
         while let Some(admission) = self.watermarks.proposed.pop_front_if(|admission| admission.zxid <= self.log.committed()) {
             // A server that catches up replays admissions that later ones have superseded.
             let is_latest = self.watermarks.disks.get(&admission.server).is_none_or(|known| known.zxid <= admission.zxid);
@@ -222,7 +222,7 @@ impl ZabContext {
     }
 
     /// Raises watermarks, and persists them at once if they name a new disk.
-    pub fn raise_watermarks(&mut self, disks: &[AckWatermark], leads: bool) {
+    pub(super) fn raise_watermarks(&mut self, disks: &[AckWatermark], leads: bool) {
         let names_new_disk = !disks.iter().all(|seen| self.watermarks.is_current(seen));
         disks.iter().for_each(|seen| self.watermarks.raise(*seen));
         if names_new_disk {
@@ -231,7 +231,7 @@ impl ZabContext {
     }
 
     /// Handles watermarks from the leader, or a voter's notice that its disk or this one is rolled back.
-    pub fn on_watermarks(&mut self, peer: u16, disks: &[AckWatermark], role: RoleStatus, is_dispensable: bool) {
+    pub(super) fn on_watermarks(&mut self, peer: u16, disks: &[AckWatermark], role: RoleStatus, is_dispensable: bool) {
         let is_leader = matches!(role, RoleStatus::Following { leader, .. } if leader == peer);
         if !is_leader && !self.voters.is_voter(peer) {
             return;
@@ -272,14 +272,14 @@ impl ZabContext {
     }
 
     /// Tells the peers that satisfy `to` if this disk is rolled back, so that they do not count its vote.
-    pub fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
+    pub(super) fn report_own_rollback(&mut self, to: impl Fn(u16) -> bool) {
         if let Some(seen) = self.own_rollback() {
             self.outbox.broadcast(&PeerMessage::Seen { disks: vec![seen] }, to);
         }
     }
 
     /// Quarantines the data files, and returns true, if this disk is rolled back and the ensemble works without it.
-    pub fn quarantine_if_rolled_back(&mut self, is_dispensable: bool) -> bool {
+    pub(super) fn quarantine_if_rolled_back(&mut self, is_dispensable: bool) -> bool {
         let Some(seen) = self.own_rollback().filter(|_| is_dispensable || mutant!(QuarantinesWithoutLeader)) else { return false };
         tracing::error!(zxid = %self.log.durable().zxid, expected = %seen.zxid, "data directory lacks acknowledged writes; replacing it");
         self.outbox.push(ZabEffect::SetAside);

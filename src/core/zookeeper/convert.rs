@@ -25,12 +25,12 @@ pub(super) struct ZkTxnConverter {
 }
 
 impl ZkTxnConverter {
-    pub fn new(cluster: u128, position: LogPosition) -> ZkTxnConverter {
+    pub(super) fn new(cluster: u128, position: LogPosition) -> ZkTxnConverter {
         ZkTxnConverter { cluster, position, last: position.zxid, builder: BatchBuilder::default(), closed: Vec::new() }
     }
 
     /// Converts the next transaction. `before` is the tree that it has not been applied to yet.
-    pub fn push(&mut self, txn: &ZkTxn<'_>, before: &ZkTree) -> Result<(), &'static str> {
+    pub(super) fn push(&mut self, txn: &ZkTxn<'_>, before: &ZkTree) -> Result<(), &'static str> {
         if txn.zxid != self.last.next() {
             return Err("ZooKeeper skipped a zxid");
         }
@@ -44,7 +44,7 @@ impl ZkTxnConverter {
     }
 
     /// Closes the open batch, if any. It declares all earlier batches committed.
-    pub fn close_batch(&mut self) {
+    pub(super) fn close_batch(&mut self) {
         if !self.builder.is_empty() {
             let next = AlignedBuf::with_capacity(BATCH_BYTES_POOLED);
             let batch = self.builder.close(self.cluster, self.position.zxid, self.position.chain, next);
@@ -53,7 +53,7 @@ impl ZkTxnConverter {
         }
     }
 
-    pub fn take_batches(&mut self) -> Vec<Batch> {
+    pub(super) fn take_batches(&mut self) -> Vec<Batch> {
         std::mem::take(&mut self.closed)
     }
 }

@@ -157,7 +157,7 @@ pub fn alone(snapshot: ZkSnapshot) -> Result<ZkHistory, ZkLoadError> {
 }
 
 /// A snapshot and the transactions replayed onto it so far.
-pub struct ZkReplay {
+pub(super) struct ZkReplay {
     tree: ZkTree,
     snapshot: String,
     /// The zxid in the snapshot's name.
@@ -176,7 +176,7 @@ pub struct ZkReplay {
 
 impl ZkReplay {
     /// Starts a replay. The snapshot contains everything up to `zxid` and possibly later changes.
-    pub fn new(snapshot: ZkSnapshot, name: &str, zxid: Zxid) -> ZkReplay {
+    pub(super) fn new(snapshot: ZkSnapshot, name: &str, zxid: Zxid) -> ZkReplay {
         let mut replay = ZkReplay {
             tree: snapshot.tree,
             snapshot: name.to_string(),
@@ -193,21 +193,21 @@ impl ZkReplay {
         replay
     }
 
-    pub fn tree(&self) -> &ZkTree {
+    pub(super) fn tree(&self) -> &ZkTree {
         &self.tree
     }
 
     /// Returns the zxid of the last transaction.
-    pub fn last(&self) -> Zxid {
+    pub(super) fn last(&self) -> Zxid {
         self.last
     }
 
-    pub fn checked(&self) -> DigestStatus {
+    pub(super) fn checked(&self) -> DigestStatus {
         self.checked
     }
 
     /// Returns the warnings so far.
-    pub fn doubts(&self) -> &[ImportWarning] {
+    pub(super) fn doubts(&self) -> &[ImportWarning] {
         &self.doubts
     }
 
@@ -220,7 +220,7 @@ impl ZkReplay {
     }
 
     /// Applies one transaction, unless it is at or before the snapshot's zxid.
-    pub fn entry(&mut self, file: &str, zxid: Zxid, entry: &[u8]) -> Result<(), ZkReadError> {
+    pub(super) fn entry(&mut self, file: &str, zxid: Zxid, entry: &[u8]) -> Result<(), ZkReadError> {
         let wrong = |what| ZkReadError { offset: 0, fault: ZkReadErrorKind::Wrong(what) };
         self.logged = self.logged.max(zxid);
         if zxid <= self.from {
@@ -266,7 +266,7 @@ impl ZkReplay {
     }
 
     /// Checks that the replay is complete, then deletes orphaned ephemeral nodes and updates the system nodes.
-    pub fn finish(mut self, newest_is_bad: Option<(String, ZkReadError)>) -> Result<ZkHistory, ZkLoadError> {
+    pub(super) fn finish(mut self, newest_is_bad: Option<(String, ZkReadError)>) -> Result<ZkHistory, ZkLoadError> {
         if let Some((needed, _)) = self.consistent_at.filter(|(whole, _)| *whole > self.last) {
             return Err(ZkLoadError::Incomplete { snapshot: self.snapshot, last: self.last, needed });
         }

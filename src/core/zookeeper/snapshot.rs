@@ -24,11 +24,11 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::io::Read;
 
-pub const MAGIC: i32 = i32::from_be_bytes(*b"ZKSN");
+pub(super) const MAGIC: i32 = i32::from_be_bytes(*b"ZKSN");
 /// The string "/" that follows each checksum.
 const CHECKSUM_END: [u8; 5] = [0, 0, 0, 1, b'/'];
 /// The string that ends a tree streamed by a leader.
-pub const STREAM_END: &str = "BenWasHere";
+pub(super) const STREAM_END: &str = "BenWasHere";
 const CHECKSUM_BYTES: usize = 8 + CHECKSUM_END.len();
 const DIGEST_BYTES: usize = 20;
 const LAST_BYTES: usize = 8;

@@ -9,24 +9,24 @@ use falconer_wire::zxid::Zxid;
 use std::borrow::Cow;
 
 /// The supported tree digest version, the only one that ZooKeeper has released.
-pub const DIGEST_VERSION: i32 = 2;
+pub(super) const DIGEST_VERSION: i32 = 2;
 
 /// ZooKeeper's transaction types, which equal the request opcodes.
 pub(super) mod kind {
-    pub const CREATE: i32 = 1;
-    pub const DELETE: i32 = 2;
-    pub const SET_DATA: i32 = 5;
-    pub const SET_ACL: i32 = 7;
-    pub const CHECK: i32 = 13;
-    pub const MULTI: i32 = 14;
-    pub const CREATE2: i32 = 15;
-    pub const RECONFIG: i32 = 16;
-    pub const CREATE_CONTAINER: i32 = 19;
-    pub const DELETE_CONTAINER: i32 = 20;
-    pub const CREATE_TTL: i32 = 21;
-    pub const CREATE_SESSION: i32 = -10;
-    pub const CLOSE_SESSION: i32 = -11;
-    pub const ERROR: i32 = -1;
+    pub(crate) const CREATE: i32 = 1;
+    pub(crate) const DELETE: i32 = 2;
+    pub(crate) const SET_DATA: i32 = 5;
+    pub(crate) const SET_ACL: i32 = 7;
+    pub(crate) const CHECK: i32 = 13;
+    pub(crate) const MULTI: i32 = 14;
+    pub(crate) const CREATE2: i32 = 15;
+    pub(crate) const RECONFIG: i32 = 16;
+    pub(crate) const CREATE_CONTAINER: i32 = 19;
+    pub(crate) const DELETE_CONTAINER: i32 = 20;
+    pub(crate) const CREATE_TTL: i32 = 21;
+    pub(crate) const CREATE_SESSION: i32 = -10;
+    pub(crate) const CLOSE_SESSION: i32 = -11;
+    pub(crate) const ERROR: i32 = -1;
 }
 
 /// The operation of a ZooKeeper transaction.
@@ -80,7 +80,7 @@ pub struct ZkTxn<'a> {
 }
 
 /// Returns the zxid of an entry without decoding the rest.
-pub fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
+pub(super) fn zxid_of(entry: &[u8]) -> Result<Zxid, Malformed> {
     let mut reader = JuteReader::new(entry);
     let (_session, _cxid) = (reader.i64()?, reader.i32()?);
     Ok(reader.i64()?.into())
@@ -165,7 +165,7 @@ fn counted(parent_creates: i32) -> Option<i32> {
 }
 
 /// Reads an ACL. Null reads as empty.
-pub fn acl(reader: &mut JuteReader<'_>) -> Result<Vec<Acl>, Malformed> {
+pub(super) fn acl(reader: &mut JuteReader<'_>) -> Result<Vec<Acl>, Malformed> {
     let count = reader.vector(12)?.unwrap_or(0);
     let mut list = Vec::with_capacity(count);
     for _ in 0..count {

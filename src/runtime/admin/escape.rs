@@ -9,17 +9,17 @@ use std::fmt::{self, Display};
 pub(crate) struct Lines(String);
 
 impl Lines {
-    pub fn line(&mut self, text: impl Display) {
+    pub(crate) fn line(&mut self, text: impl Display) {
         self.fields([text]);
     }
 
-    pub fn indented(&mut self, text: impl Display) {
+    pub(crate) fn indented(&mut self, text: impl Display) {
         self.0.push('\t');
         self.line(text);
     }
 
     /// Writes a line of tab-separated fields.
-    pub fn fields(&mut self, fields: impl IntoIterator<Item: Display>) {
+    pub(crate) fn fields(&mut self, fields: impl IntoIterator<Item: Display>) {
         for (index, field) in fields.into_iter().enumerate() {
             self.0.extend((index > 0).then_some('\t'));
             self.0 += &Escaped(field).to_string().replace('\t', "\\t");
@@ -28,7 +28,7 @@ impl Lines {
     }
 
     /// Writes a line of `mntr`. Collectors split these at any whitespace, so whitespace in the name is escaped too.
-    pub fn metric(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn metric(&mut self, name: &str, value: impl Display) {
         let escape = |c: char| if c.is_whitespace() { format!("\\u{:04x}", c as u32) } else { c.into() };
         self.fields([&format!("zk_{}", name.chars().map(escape).collect::<String>()) as &dyn Display, &value]);
     }

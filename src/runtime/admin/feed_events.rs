@@ -25,28 +25,28 @@ enum SnapshotPhase {
 }
 
 impl FeedEvents {
-    pub fn new(start: FeedStart) -> FeedEvents {
+    pub(crate) fn new(start: FeedStart) -> FeedEvents {
         FeedEvents {
             text: String::new(),
             snapshot: if start == FeedStart::Snapshot { SnapshotPhase::Expected } else { SnapshotPhase::Over },
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.text.is_empty()
     }
 
-    pub fn take(&mut self) -> String {
+    pub(crate) fn take(&mut self) -> String {
         std::mem::take(&mut self.text)
     }
 
     /// Adds a comment, which keeps proxies from closing an idle stream and shows the consumer that the server is alive.
-    pub fn keep_alive(&mut self) {
+    pub(crate) fn keep_alive(&mut self) {
         self.text += ":\n\n";
     }
 
     /// Adds the events of a message. Fails if the message ends the feed.
-    pub fn add(&mut self, message: FeedMessage<'_>) -> Result<(), FeedError> {
+    pub(crate) fn add(&mut self, message: FeedMessage<'_>) -> Result<(), FeedError> {
         match message {
             FeedMessage::Error(error) => return Err(error),
             FeedMessage::Snapshot { zxid, nodes } => {
@@ -72,7 +72,7 @@ impl FeedEvents {
     }
 
     /// Adds the event that tells the consumer not to resume. Its data is the body of the response that a reconnect would get.
-    pub fn end(&mut self, refusal: &HttpResponse) {
+    pub(crate) fn end(&mut self, refusal: &HttpResponse) {
         self.event("end", None, &refusal.body);
     }
 

@@ -54,12 +54,12 @@ impl NodeChange {
 }
 
 impl NodeHistory {
-    pub fn new(path: String) -> NodeHistory {
+    pub(crate) fn new(path: String) -> NodeHistory {
         NodeHistory { path, ..NodeHistory::default() }
     }
 
     /// Processes the next transaction of the log.
-    pub fn scan(&mut self, txn: &ArchivedTxn<'_>) {
+    pub(crate) fn scan(&mut self, txn: &ArchivedTxn<'_>) {
         let session = txn.session.to_native();
         // The first transaction of an epoch has no time.
         self.since_ms = self.since_ms.or(txn.known_time_ms());

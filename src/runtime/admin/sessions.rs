@@ -88,7 +88,7 @@ pub(crate) struct MemberSessions {
 }
 
 impl MemberSessions {
-    pub fn of(stats: &ServerStats) -> MemberSessions {
+    pub(crate) fn of(stats: &ServerStats) -> MemberSessions {
         let list = SessionList::of(stats);
         let connected: BTreeSet<i64> = stats.connections.iter().filter_map(|connection| Some(connection.session.as_ref()?.id)).collect();
         let listed: BTreeSet<&String> = list.sessions.iter().map(|session| &session.id).collect();
@@ -96,7 +96,7 @@ impl MemberSessions {
         MemberSessions { unlisted_owners: owners.filter(|id| !listed.contains(id)).collect(), list }
     }
 
-    pub fn merge(&mut self, other: MemberSessions) {
+    pub(crate) fn merge(&mut self, other: MemberSessions) {
         self.list.merge(other.list);
         self.unlisted_owners.extend(other.unlisted_owners);
     }
@@ -129,7 +129,11 @@ struct DisconnectedSession {
 impl EnsembleSessions {
     /// `views` are the tree before and after the members were queried: a session that began or ended in between is not disconnected.
     /// `has_learners` is true if ZooKeeper servers may hold connections too.
-    pub fn of(members: MergedResponse<MemberSessions>, views: Option<(&TreeView, &TreeView)>, has_learners: bool) -> EnsembleSessions {
+    pub(crate) fn of(
+        members: MergedResponse<MemberSessions>,
+        views: Option<(&TreeView, &TreeView)>,
+        has_learners: bool,
+    ) -> EnsembleSessions {
         let (MemberSessions { list, unlisted_owners }, silent) = (members.answer, members.silent);
         let Some((before, after)) = views else {
             return EnsembleSessions { connected: list, disconnected_total: None, disconnected: Vec::new(), silent };
@@ -152,7 +156,7 @@ impl EnsembleSessions {
         EnsembleSessions { disconnected_total: Some(owners.len()), disconnected: disconnected.collect(), connected: list, silent }
     }
 
-    pub fn paths_mut(&mut self) -> impl Iterator<Item = &mut String> {
+    pub(crate) fn paths_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let connected = self.connected.sessions.iter_mut().flat_map(|session| &mut session.paths);
         connected.chain(self.disconnected.iter_mut().flat_map(|session| &mut session.paths))
     }

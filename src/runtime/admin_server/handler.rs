@@ -51,7 +51,7 @@ const LIST_WAIT: Duration = Duration::from_secs(20);
 const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
 
 /// Starts the admin thread.
-pub fn start(
+pub(crate) fn start(
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     progress: Arc<LoadProgress>,

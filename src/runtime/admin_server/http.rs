@@ -69,11 +69,11 @@ struct HttpState {
 }
 
 /// Handle to the HTTP thread, if it runs.
-pub struct HttpServer(Option<Arc<HttpState>>);
+pub(crate) struct HttpServer(Option<Arc<HttpState>>);
 
 impl HttpServer {
     /// Serves all routes from now on. Call once the data directory is recovered and the admin thread runs.
-    pub fn open(&self, config: &Config, queries: mpsc::Sender<FourLetterRequest>) {
+    pub(crate) fn open(&self, config: &Config, queries: mpsc::Sender<FourLetterRequest>) {
         if let Some(state) = &self.0 {
             state.operators.issue_token(&config.data.dir);
             state.queries.get_or_init(|| queries);
@@ -83,7 +83,7 @@ impl HttpServer {
 
 /// Starts the HTTP thread, unless all listeners are disabled. The thread runs until the process exits. Until
 /// [`HttpServer::open`], it serves only the liveness probe.
-pub fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, config: &Config) -> io::Result<HttpServer> {
+pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>, tls: Arc<HttpTls>, config: &Config) -> io::Result<HttpServer> {
     let Config { admin, metrics, .. } = config;
     let listener = |address, port, is_admin| HttpListener { address: SocketAddr::new(address, port), is_admin };
     let admin = admin.enabled.then(|| listener(admin.address, admin.port, true));

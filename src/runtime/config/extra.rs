@@ -44,7 +44,7 @@ impl Default for ExtraConfig {
 }
 
 impl KeeperConfig {
-    pub fn profile(&self, config: &Config) -> KeeperProfile {
+    pub(crate) fn profile(&self, config: &Config) -> KeeperProfile {
         KeeperProfile {
             rules: if self.enabled { WriteRules::keeper(config.client.frame_bytes_max) } else { WriteRules::default() },
             has_ttl_nodes: config.features.extended_types,

@@ -20,7 +20,7 @@ pub(super) fn is_membership(key: &str) -> bool {
 
 impl MembershipLines {
     /// Records a property for which [`is_membership`] is true.
-    pub fn take(&mut self, key: &str, property: &Property, place: &ConfigLocation) -> Result<(), ConfigError> {
+    pub(super) fn take(&mut self, key: &str, property: &Property, place: &ConfigLocation) -> Result<(), ConfigError> {
         let value = property.value.trim();
         let bad = |allowed: &str| ConfigError::BadValue {
             place: place.clone(),
@@ -57,7 +57,7 @@ impl MembershipLines {
     }
 
     /// Returns the servers in file order with their groups and weights, and any warnings.
-    pub fn finish(mut self) -> Result<(Vec<ListedMember>, Vec<String>), ConfigError> {
+    pub(super) fn finish(mut self) -> Result<(Vec<ListedMember>, Vec<String>), ConfigError> {
         for l in &mut self.listed {
             l.group = self.groups.remove(&l.server.id).map(|(_, group)| group);
             l.server.weight = self.weights.remove(&l.server.id).map_or(1, |(_, weight)| weight);

@@ -58,12 +58,12 @@ pub(super) struct ControlFlow {
 
 impl ControlFlow {
     /// `runs`: whether the script runs at all.
-    pub fn new(runs: Truth) -> ControlFlow {
+    pub(super) fn new(runs: Truth) -> ControlFlow {
         ControlFlow { blocks: Vec::new(), continues: runs, guard: Truth::Yes, status: Truth::Yes }
     }
 
     /// Applies the keywords at the start of a command, and returns the remaining words.
-    pub fn enter<'w>(&mut self, mut words: &'w [String]) -> &'w [String] {
+    pub(super) fn enter<'w>(&mut self, mut words: &'w [String]) -> &'w [String] {
         while let [keyword, rest @ ..] = words {
             match (keyword.as_str(), self.blocks.last_mut()) {
                 // A branch that the guard skips counts as matched, so that no later one runs.
@@ -97,12 +97,12 @@ impl ControlFlow {
     }
 
     /// Whether the current command runs.
-    pub fn runs(&self) -> Truth {
+    pub(super) fn runs(&self) -> Truth {
         self.blocks.iter().map(|block| block.runs).fold(self.continues.min(self.guard), Truth::min)
     }
 
     /// Moves past the current command, whose words [`ControlFlow::enter`] has returned.
-    pub fn leave(&mut self, words: &[String], separator: Separator) {
+    pub(super) fn leave(&mut self, words: &[String], separator: Separator) {
         if !words.is_empty() {
             self.status = match (self.guard, succeeds(words)) {
                 (Truth::No, _) => self.status,

@@ -30,7 +30,7 @@ const RELEASE_EVERY_MS: u64 = 1000;
 const PREFETCH_DISTANCE: usize = 2;
 
 /// The event loop of one core: a shard, and on one core also the pipeline.
-pub struct CoreLoop {
+pub(crate) struct CoreLoop {
     server: Arc<ServerShared>,
     core: usize,
     ring: IoRing,
@@ -46,7 +46,7 @@ pub struct CoreLoop {
 
 impl CoreLoop {
     /// `pipeline` is `Some` on exactly one core. Call this on the loop's thread.
-    pub fn new(
+    pub(crate) fn new(
         server: Arc<ServerShared>,
         core: usize,
         ring: IoRing,
@@ -70,7 +70,7 @@ impl CoreLoop {
     }
 
     /// Runs until [`CoreMessage::Exit`], then submits pending sends to the kernel.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         while !self.exiting {
             let now = self.run_iteration();
             if now.ms >= self.next_release_ms {

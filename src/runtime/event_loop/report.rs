@@ -10,7 +10,7 @@ use falconer_core::shard::conn::{ClientConn, ConnPhase};
 use falconer_wire::request::opcode;
 
 /// Builds the report of `core` for the command `word`.
-pub fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now: ClockReading) -> CoreReport {
+pub(super) fn of(core: usize, shard: &Shard, tls: &TlsLayer, word: [u8; 4], now: ClockReading) -> CoreReport {
     let (state, watches) = (shard.state(), shard.watches());
     let data = watches.data_watches();
     let lists_connections = matches!(&word, b"stat" | b"cons" | b"dump") || word == SESSIONS;

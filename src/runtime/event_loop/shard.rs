@@ -34,7 +34,7 @@ const RETRY_MS: u64 = 1;
 const DRAIN_TIMEOUT_MS: u64 = 400;
 
 /// One core's ends of the inter-core rings, and its handles to other threads.
-pub struct ShardChannels {
+pub(crate) struct ShardChannels {
     pub server: Arc<ServerShared>,
     pub core: usize,
     pub commits: CommitReader<CommittedBatch>,
@@ -55,7 +55,7 @@ struct ShardListener {
 }
 
 /// Feeds one shard's state machine and carries out its actions.
-pub struct ShardDriver {
+pub(crate) struct ShardDriver {
     channels: ShardChannels,
     machine: Shard,
     sockets: ClientSockets,
@@ -76,7 +76,7 @@ pub struct ShardDriver {
 
 impl ShardDriver {
     /// `tick_ms` is the interval for reporting session activity. `limited` is true if the number of requests in flight is limited.
-    pub fn new(channels: ShardChannels, machine: Shard, tick_ms: u64, limited: bool) -> ShardDriver {
+    pub(crate) fn new(channels: ShardChannels, machine: Shard, tick_ms: u64, limited: bool) -> ShardDriver {
         channels.server.cores[channels.core].watches.get_or_init(|| machine.watches().filter().clone());
         ShardDriver {
             channels,
@@ -94,11 +94,11 @@ impl ShardDriver {
         }
     }
 
-    pub fn take_audit_lines(&mut self) -> String {
+    pub(crate) fn take_audit_lines(&mut self) -> String {
         self.machine.take_audit_lines()
     }
 
-    pub fn has_responses(&self) -> bool {
+    pub(crate) fn has_responses(&self) -> bool {
         self.machine.has_responses()
     }
 
@@ -110,7 +110,7 @@ impl ShardDriver {
 
     /// Applies all published batches. Runs before the requests of the same iteration, so that a read sees every write that this server has
     /// acknowledged.
-    pub fn apply(&mut self, now: ClockReading) {
+    pub(crate) fn apply(&mut self, now: ClockReading) {
         self.machine.begin_iteration(now.us);
         self.share_outstanding();
         let ShardDriver { channels, machine, .. } = self;
@@ -123,7 +123,7 @@ impl ShardDriver {
     }
 
     /// Records that this iteration's responses are being sent.
-    pub fn on_responses_sent(&mut self, now: ClockReading) {
+    pub(crate) fn on_responses_sent(&mut self, now: ClockReading) {
         self.machine.end_iteration(now.us);
     }
 
@@ -141,7 +141,7 @@ impl ShardDriver {
     }
 
     /// Returns true if batches or responses are waiting for the next iteration.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         self.channels.commits.has_pending() || self.channels.responses.has_pending()
     }
 
@@ -149,14 +149,14 @@ impl ShardDriver {
 
     /// Starts loading the state that handling `event` needs. The kernel's work on many sockets evicts it from the CPU cache.
     #[inline]
-    pub fn prefetch(&self, event: &IoEvent) {
+    pub(crate) fn prefetch(&self, event: &IoEvent) {
         if let IoEvent::Received { token, .. } | IoEvent::Sent { token, .. } = event {
             self.machine.prefetch_conn(ConnId::new(token.slot, token.generation));
         }
     }
 
     /// Handles one I/O completion.
-    pub fn handle(&mut self, ring: &mut IoRing, event: IoEvent) {
+    pub(crate) fn handle(&mut self, ring: &mut IoRing, event: IoEvent) {
         match event {
             IoEvent::Received { token, data, more } => self.on_received(ring, token, data, more),
             IoEvent::ReceiveEnded { token, errno } => self.sockets.receive_ended(token, errno),
@@ -195,7 +195,7 @@ impl ShardDriver {
     }
 
     /// Advances TLS handshakes, then re-verifies the certificates of connected clients, within this iteration's budget.
-    pub fn advance_handshakes(&mut self, ring: &mut IoRing) {
+    pub(crate) fn advance_handshakes(&mut self, ring: &mut IoRing) {
         if !self.tls.are_waiting() {
             return;
         }
@@ -269,7 +269,7 @@ impl ShardDriver {
     }
 
     /// Handles a control message addressed to the shard.
-    pub fn on_message(&mut self, ring: &mut IoRing, message: CoreMessage) {
+    pub(crate) fn on_message(&mut self, ring: &mut IoRing, message: CoreMessage) {
         match message {
             CoreMessage::Certificates(acceptor) => self.tls.set_acceptor(acceptor),
             CoreMessage::Serve(listener, port) => {
@@ -324,7 +324,7 @@ impl ShardDriver {
     // ---- requests and responses
 
     /// Runs the periodic work if it is due.
-    pub fn tick(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn tick(&mut self, ring: &mut IoRing, now: ClockReading) {
         if now.ms < self.next_tick_ms {
             return;
         }
@@ -343,7 +343,7 @@ impl ShardDriver {
     }
 
     /// Moves requests into the pipeline's ring, and resumes connections that were waiting for space.
-    pub fn submit(&mut self, ring: &mut IoRing) {
+    pub(crate) fn submit(&mut self, ring: &mut IoRing) {
         self.send_submits(ring);
         self.machine.resume();
         self.send_submits(ring);
@@ -361,7 +361,7 @@ impl ShardDriver {
     }
 
     /// Carries out the state machine's actions, arms receives, and cleans up closed sockets.
-    pub fn perform_actions(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn perform_actions(&mut self, ring: &mut IoRing, now: ClockReading) {
         loop {
             while let Some(action) = self.machine.next_action() {
                 self.perform(ring, action, now);
@@ -440,7 +440,7 @@ impl ShardDriver {
     }
 
     /// Returns how long this shard may sleep, in ms.
-    pub fn idle_ms(&self, now: ClockReading) -> u64 {
+    pub(crate) fn idle_ms(&self, now: ClockReading) -> u64 {
         if self.tls.are_waiting() || self.machine.has_more() {
             return 0;
         }
@@ -454,7 +454,7 @@ impl ShardDriver {
     // ---- stats
 
     /// Executes the command's side effects and returns this core's report.
-    pub fn report(&mut self, word: [u8; 4], now: ClockReading) -> CoreReport {
+    pub(crate) fn report(&mut self, word: [u8; 4], now: ClockReading) -> CoreReport {
         match &word {
             b"srst" => self.machine.reset_stats(),
             b"crst" => self.machine.reset_conn_stats(),

@@ -54,14 +54,14 @@ struct ClientSocket {
 
 /// A closed socket's connection and client address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ClosedSocket {
+pub(super) struct ClosedSocket {
     pub conn: ConnId,
     pub address: IpAddr,
 }
 
 /// The sockets of one shard, indexed by connection slot.
 #[derive(Default)]
-pub struct ClientSockets {
+pub(super) struct ClientSockets {
     slots: Vec<Option<ClientSocket>>,
     /// Connections whose receive has ended without an error, such as for lack of buffers. Rearmed at the end of the iteration.
     rearm: Vec<ConnId>,
@@ -80,7 +80,7 @@ fn token(conn: ConnId) -> SocketToken {
 
 impl ClientSockets {
     /// Takes ownership of a new connection's socket and starts receiving.
-    pub fn insert(&mut self, ring: &mut IoRing, conn: ConnId, fd: OwnedFd, address: IpAddr) {
+    pub(super) fn insert(&mut self, ring: &mut IoRing, conn: ConnId, fd: OwnedFd, address: IpAddr) {
         let slot = conn.slot();
         if slot >= self.slots.len() {
             self.slots.resize_with(slot + 1, || None);
@@ -118,7 +118,7 @@ impl ClientSockets {
     // ---- completions
 
     /// Handles received bytes. Returns their connection, or `None` if they must be discarded.
-    pub fn received(&mut self, of: SocketToken, more: bool) -> Option<ConnId> {
+    pub(super) fn received(&mut self, of: SocketToken, more: bool) -> Option<ConnId> {
         let socket = self.of(of);
         (socket.armed, socket.sends_since_input) = (more, 0);
         let conn = socket.conn;
@@ -130,7 +130,7 @@ impl ClientSockets {
     }
 
     /// Handles the end of a receive. `errno` is 0 at the end of the stream.
-    pub fn receive_ended(&mut self, of: SocketToken, errno: i32) {
+    pub(super) fn receive_ended(&mut self, of: SocketToken, errno: i32) {
         let socket = self.of(of);
         socket.armed = false;
         let conn = socket.conn;
@@ -146,7 +146,7 @@ impl ClientSockets {
     }
 
     /// Handles a completed send. Returns the connection if its socket still exists.
-    pub fn sent(&mut self, of: SocketToken, errno: i32) -> Option<ConnId> {
+    pub(super) fn sent(&mut self, of: SocketToken, errno: i32) -> Option<ConnId> {
         let socket = self.of(of);
         socket.sending = false;
         let conn = socket.conn;
@@ -160,12 +160,12 @@ impl ClientSockets {
     // ---- commands
 
     /// Returns true if a send can be started on this connection.
-    pub fn may_send(&mut self, conn: ConnId) -> bool {
+    pub(super) fn may_send(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some_and(|socket| !socket.sending && matches!(socket.phase, SocketPhase::Open | SocketPhase::Flushing))
     }
 
     /// Starts a send. `may_send` must have returned true.
-    pub fn send(&mut self, ring: &mut IoRing, conn: ConnId, bytes: Vec<u8>) {
+    pub(super) fn send(&mut self, ring: &mut IoRing, conn: ConnId, bytes: Vec<u8>) {
         let socket = self.get(conn).expect("the caller checked `may_send`");
         assert!(!socket.sending, "one send at a time");
         socket.sending = true;
@@ -177,7 +177,7 @@ impl ClientSockets {
     }
 
     /// Stops receiving.
-    pub fn pause(&mut self, ring: &mut IoRing, conn: ConnId) {
+    pub(super) fn pause(&mut self, ring: &mut IoRing, conn: ConnId) {
         if let Some(socket) = self.get(conn)
             && std::mem::replace(&mut socket.wanted, false)
             && socket.armed
@@ -187,7 +187,7 @@ impl ClientSockets {
     }
 
     /// Resumes receiving.
-    pub fn resume(&mut self, conn: ConnId) {
+    pub(super) fn resume(&mut self, conn: ConnId) {
         if let Some(socket) = self.get(conn) {
             socket.wanted = true;
             self.rearm.push(conn);
@@ -195,14 +195,14 @@ impl ClientSockets {
     }
 
     /// Records that the connection awaits the response to a four-letter command.
-    pub fn on_four_letter_command(&mut self, conn: ConnId) {
+    pub(super) fn on_four_letter_command(&mut self, conn: ConnId) {
         if let Some(socket) = self.get(conn) {
             socket.awaits_four_letter_response = true;
         }
     }
 
     /// Closes the connection once its output has been sent.
-    pub fn close(&mut self, conn: ConnId, now_ms: u64) {
+    pub(super) fn close(&mut self, conn: ConnId, now_ms: u64) {
         if let Some(socket) = self.get(conn)
             && socket.phase == SocketPhase::Open
         {
@@ -212,17 +212,17 @@ impl ClientSockets {
     }
 
     /// Returns true if the connection is closing and has no send in flight.
-    pub fn is_flushing(&mut self, conn: ConnId) -> bool {
+    pub(super) fn is_flushing(&mut self, conn: ConnId) -> bool {
         self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Flushing && !socket.sending)
     }
 
     /// Returns true if every connection has finished sending.
-    pub fn are_all_flushed(&self) -> bool {
+    pub(super) fn are_all_flushed(&self) -> bool {
         self.slots.iter().flatten().all(|socket| matches!(socket.phase, SocketPhase::Draining | SocketPhase::Broken))
     }
 
     /// Shuts down the sending side of a closing connection after its last output, and waits for the client to close.
-    pub fn flushed(&mut self, conn: ConnId) {
+    pub(super) fn flushed(&mut self, conn: ConnId) {
         let Some(socket) = self.get(conn) else { return };
         socket.phase = SocketPhase::Draining;
         socket.wanted = true;
@@ -257,7 +257,7 @@ impl ClientSockets {
 
     /// Closes the connections whose clients have closed their side, and rearms receives. Call after the iteration's requests are executed
     /// and its receive buffers are returned.
-    pub fn end_iteration(&mut self, ring: &mut IoRing) {
+    pub(super) fn end_iteration(&mut self, ring: &mut IoRing) {
         for conn in std::mem::take(&mut self.ended) {
             if self.get(conn).is_some_and(|socket| socket.phase == SocketPhase::Open && !socket.awaits_four_letter_response) {
                 self.abort(conn);
@@ -280,7 +280,7 @@ impl ClientSockets {
     }
 
     /// Aborts connections that have missed their close deadline.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub(super) fn expire(&mut self, now_ms: u64) {
         for (deadline_ms, conn) in std::mem::take(&mut self.slow_responses) {
             if deadline_ms > now_ms && self.is_sending_four_letter_response(conn) {
                 self.slow_responses.push((deadline_ms, conn));
@@ -304,7 +304,7 @@ impl ClientSockets {
     }
 
     /// Returns the connections whose sockets were closed since the last call.
-    pub fn take_closed(&mut self) -> Vec<ClosedSocket> {
+    pub(super) fn take_closed(&mut self) -> Vec<ClosedSocket> {
         std::mem::take(&mut self.gone)
     }
 }

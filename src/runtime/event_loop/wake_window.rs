@@ -20,22 +20,22 @@ pub(crate) struct WakeWindow {
 }
 
 impl WakeWindow {
-    pub fn from_micros(us: u32) -> WakeWindow {
+    pub(super) fn from_micros(us: u32) -> WakeWindow {
         WakeWindow { limit: Duration::from_micros(us.into()), expected: 0, has_waited: false }
     }
 
-    pub fn is_enabled(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         !self.limit.is_zero()
     }
 
     /// Records the sends and receives that completed on client sockets in one iteration.
-    pub fn record(&mut self, sent: usize, received: usize) {
+    pub(super) fn record(&mut self, sent: usize, received: usize) {
         let was_in_vain = std::mem::take(&mut self.has_waited) && sent + received < COMPLETIONS_MIN;
         self.expected = if was_in_vain { 0 } else { (self.expected + sent).saturating_sub(received).min(COMPLETIONS_MAX) };
     }
 
     /// Returns how many completions to wait for and for how long. `idle`: the time until the next deadline.
-    pub fn plan(&mut self, idle: Duration) -> (usize, Duration) {
+    pub(super) fn plan(&mut self, idle: Duration) -> (usize, Duration) {
         self.has_waited = self.is_enabled() && self.expected >= COMPLETIONS_MIN;
         // The last few clients would hold up all others.
         if self.has_waited { (self.expected - self.expected / 4, idle.min(self.limit)) } else { (1, idle) }

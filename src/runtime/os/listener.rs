@@ -28,7 +28,7 @@ pub enum ListenError {
 }
 
 /// A bound socket. Connections are refused until [`TcpListenSocket::listen`].
-pub struct TcpListenSocket {
+pub(crate) struct TcpListenSocket {
     socket: Socket,
     address: SocketAddr,
 }
@@ -40,7 +40,7 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 impl TcpListenSocket {
     /// Binds with SO_REUSEADDR, so that a restart does not wait for old connections, and without SO_REUSEPORT.
-    pub fn bind(address: SocketAddr) -> Result<TcpListenSocket, ListenError> {
+    pub(crate) fn bind(address: SocketAddr) -> Result<TcpListenSocket, ListenError> {
         let start = Instant::now();
         loop {
             match TcpListenSocket::bind_once(address) {
@@ -61,29 +61,29 @@ impl TcpListenSocket {
     }
 
     /// Starts listening, with room for `backlog` connections that are not yet accepted.
-    pub fn listen(&self, backlog: u32) -> Result<(), ListenError> {
+    pub(crate) fn listen(&self, backlog: u32) -> Result<(), ListenError> {
         self.socket.listen(backlog.min(i32::MAX as u32) as i32).map_err(|error| listen_error(self.address, error))
     }
 
     /// Blocks until the next connection arrives.
-    pub fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub(crate) fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (socket, from) = self.socket.accept()?;
         let from = from.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
         Ok((socket.into(), canonical(from)))
     }
 
     /// Makes current and future calls to [`TcpListenSocket::accept`] fail.
-    pub fn interrupt(&self) {
+    pub(crate) fn interrupt(&self) {
         // This fails only if the socket is not listening, in which case no thread is blocked on it.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
     /// Returns the bound address, including a port that the kernel chose.
-    pub fn address(&self) -> SocketAddr {
+    pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    pub fn fd(&self) -> RawFd {
+    pub(crate) fn fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 }
@@ -130,7 +130,7 @@ fn listen_error(address: SocketAddr, error: io::Error) -> ListenError {
 }
 
 /// Sets TCP_NODELAY on a new connection. Returns the client's address, or `None` if it has already disconnected.
-pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
+pub(crate) fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
     let socket = SockRef::from(socket);
     socket.set_tcp_nodelay(true).ok()?;
     socket.peer_addr().ok()?.as_socket().map(canonical)
@@ -140,7 +140,7 @@ pub fn welcome(socket: &impl AsFd) -> Option<SocketAddr> {
 const LOAD_TOLERANCE: f64 = 20.0;
 
 /// Connection counts per core and per address. Updated on connect and disconnect, never per request.
-pub struct ConnectionRegistry(Mutex<ConnectionTotals>);
+pub(crate) struct ConnectionRegistry(Mutex<ConnectionTotals>);
 
 struct ConnectionTotals {
     per_core: Vec<usize>,
@@ -155,7 +155,7 @@ struct ConnectionTotals {
 
 impl ConnectionRegistry {
     /// `cores` is the number of cores that serve clients.
-    pub fn new(cores: usize) -> ConnectionRegistry {
+    pub(crate) fn new(cores: usize) -> ConnectionRegistry {
         let (per_core, loads) = (vec![0; cores], vec![0.0; cores]);
         ConnectionRegistry(Mutex::new(ConnectionTotals { per_core, loads, connection_load: 0.0, per_address: HashMap::new(), total: 0 }))
     }
@@ -165,7 +165,7 @@ impl ConnectionRegistry {
     }
 
     /// Records the load of each core, in percent.
-    pub fn set_loads(&self, load_of: impl Fn(usize) -> f64) {
+    pub(crate) fn set_loads(&self, load_of: impl Fn(usize) -> f64) {
         let mut totals = self.totals();
         totals.loads = (0..totals.per_core.len()).map(load_of).collect();
         totals.connection_load = totals.loads.iter().sum::<f64>() / totals.total.max(1) as f64;
@@ -173,7 +173,7 @@ impl ConnectionRegistry {
 
     /// Assigns a connection to one of the least busy cores: to `acceptor`, unless it has over 1/16 more connections than another of them.
     /// The connection counts against that core until `leave`.
-    pub fn place(&self, acceptor: usize) -> usize {
+    pub(crate) fn place(&self, acceptor: usize) -> usize {
         let mut totals = self.totals();
         let ConnectionTotals { per_core, loads, connection_load, .. } = &mut *totals;
         let load_max = loads.iter().copied().fold(f64::INFINITY, f64::min) + LOAD_TOLERANCE;
@@ -187,7 +187,7 @@ impl ConnectionRegistry {
     }
 
     /// Counts a connection from `address`, and returns the counts from before it.
-    pub fn enter(&self, address: IpAddr) -> ConnectionCounts {
+    pub(crate) fn enter(&self, address: IpAddr) -> ConnectionCounts {
         let mut present = self.totals();
         let total = present.total;
         present.total += 1;
@@ -197,7 +197,7 @@ impl ConnectionRegistry {
     }
 
     /// Uncounts a connection assigned to `core`. Pass `address` if `enter` was called for it.
-    pub fn leave(&self, core: usize, address: Option<IpAddr>) {
+    pub(crate) fn leave(&self, core: usize, address: Option<IpAddr>) {
         let mut present = self.totals();
         present.per_core[core] -= 1;
         let Some(address) = address.map(|a| a.to_canonical()) else { return };

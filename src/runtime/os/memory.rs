@@ -17,7 +17,7 @@ const PREFAULT_TASKS_MAX: usize = 2;
 
 /// Starts the thread that returns free memory to the system. Without it a core would do that work and delay its clients, and an idle server
 /// would never release memory.
-pub fn release_regularly() -> io::Result<()> {
+pub(crate) fn release_regularly() -> io::Result<()> {
     if total_bytes() <= EAGER_RELEASE_BYTES_MAX {
         sys::release_memory_eagerly();
     }
@@ -57,7 +57,7 @@ pub(crate) fn stop_prefaulting() {
 }
 
 /// Returns the machine's memory, or the lowest cgroup limit of this process if that is less.
-pub fn total_bytes() -> u64 {
+pub(crate) fn total_bytes() -> u64 {
     field("/proc/meminfo", "MemTotal:").min(cgroup::memory_limit().unwrap_or(u64::MAX))
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn mappable_bytes() -> Option<u64> {
 }
 
 /// Returns the resident set size of this process.
-pub fn used_bytes() -> u64 {
+pub(crate) fn used_bytes() -> u64 {
     field("/proc/self/status", "VmRSS:")
 }
 

@@ -1,8 +1,7 @@
 //! Thin wrappers of system calls: eventfd, CPU affinity, resource limits, priorities, memory release and signals to child processes.
 
-pub use falconer_host::process::{
-    allowed_cpus, background_cpus, confine_background_threads, cpu_set, die_with_parent, raise_open_files, stay_on,
-};
+pub(crate) use falconer_host::process::{allowed_cpus, background_cpus, confine_background_threads, cpu_set, stay_on};
+pub use falconer_host::process::{die_with_parent, raise_open_files};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -194,12 +193,12 @@ pub(crate) fn preallocate(file: &std::fs::File, bytes: u64) -> io::Result<bool> 
 
 /// Grows the descriptor table to `count` entries. In a multithreaded process each doubling of the table stalls the accepting thread until
 /// all CPUs have released the old one. A failure only brings back those stalls.
-pub fn reserve_descriptors(count: u64) {
+pub(crate) fn reserve_descriptors(count: u64) {
     drop(rustix::io::fcntl_dupfd_cloexec(io::stderr(), count as RawFd - 1));
 }
 
 /// Returns true if this process is exempt from the locked memory limit (CAP_IPC_LOCK).
-pub fn may_lock_memory() -> bool {
+pub(crate) fn may_lock_memory() -> bool {
     const CAP_IPC_LOCK: u64 = 1 << 14;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:")).map(str::trim);
@@ -207,7 +206,7 @@ pub fn may_lock_memory() -> bool {
 }
 
 /// Drops the file's clean pages from the page cache, so that the next read comes from the disk.
-pub fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
+pub(crate) fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
     // SAFETY: the descriptor is open as long as `file` is borrowed, and the call touches no memory of ours.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
         0 => Ok(()),
@@ -217,14 +216,14 @@ pub fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
 
 /// Returns true if no other descriptor in any process has the file open, which is the condition for a write lease. Returns false where
 /// leases are unsupported.
-pub fn is_open_once(file: &std::fs::File) -> bool {
+pub(crate) fn is_open_once(file: &std::fs::File) -> bool {
     // SAFETY: a plain system call without pointers, on a descriptor that is open.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
     lease(libc::F_WRLCK) && lease(libc::F_UNLCK)
 }
 
 /// Returns the memory that all threads have freed to the system.
-pub fn release_free_memory() {
+pub(crate) fn release_free_memory() {
     // SAFETY: takes no pointers, and may be called by any thread at any time.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }
@@ -238,13 +237,13 @@ pub(crate) fn release_memory_eagerly() {
 }
 
 /// Makes this thread's empty pages available to [`release_free_memory`].
-pub fn release_own_pages() {
+pub(crate) fn release_own_pages() {
     // SAFETY: as above.
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
 /// Returns the available and total bytes of the file system that contains `directory`.
-pub fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
+pub(crate) fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
     let path = std::ffi::CString::new(directory.as_os_str().as_encoded_bytes())?;
     // SAFETY: all zeros is a valid value, and the call fills it in; the path is NUL-terminated and outlives the call.
     let stat = unsafe {
@@ -258,12 +257,12 @@ pub fn room(directory: &std::path::Path) -> io::Result<(u64, u64)> {
 }
 
 /// Lowers the calling thread's priority below that of the event loops.
-pub fn lower_priority() {
+pub(crate) fn lower_priority() {
     set_nice(10);
 }
 
 /// Gives the calling thread the lowest priority: about 1/70 of a CPU that it shares with a busy thread of normal priority.
-pub fn set_lowest_priority() {
+pub(crate) fn set_lowest_priority() {
     set_nice(19);
 }
 

@@ -36,7 +36,7 @@ pub(crate) enum PeerResponse<T> {
 type ResponseSender = mpsc::Sender<(u16, PeerResponse<String>)>;
 
 /// A request to the core that drives the links.
-pub struct PeerQueryMessage(pub(crate) QueryAction);
+pub(crate) struct PeerQueryMessage(pub(crate) QueryAction);
 
 pub(crate) enum QueryAction {
     /// Send a command to every connected peer.
@@ -68,17 +68,17 @@ pub(crate) struct LinkQueries {
 }
 
 impl LinkQueries {
-    pub fn new(peer: u16, version: u16) -> LinkQueries {
+    pub(crate) fn new(peer: u16, version: u16) -> LinkQueries {
         LinkQueries { peer, is_supported: version >= falconer_wire::version::LINK_EXTENSIONS, sent: VecDeque::new(), received: 0 }
     }
 
     /// Whether a frame, without its length prefix, belongs to a query.
-    pub fn is_query(fields: &[u8]) -> bool {
+    pub(crate) fn is_query(fields: &[u8]) -> bool {
         matches!(fields.first(), Some(&(REQUEST | RESPONSE)))
     }
 
     /// Returns the request to send. `id` must not have been used with this peer before, on any link.
-    pub fn ask(&mut self, id: u64, command: &[u8], to: &ResponseSender) -> Option<EncodedPeerMessage> {
+    pub(crate) fn ask(&mut self, id: u64, command: &[u8], to: &ResponseSender) -> Option<EncodedPeerMessage> {
         let until_answered = if self.is_supported { PeerResponse::Failed("timed out".into()) } else { PeerResponse::Unsupported };
         to.send((self.peer, until_answered)).ok().filter(|()| self.is_supported)?;
         if self.sent.len() == IN_FLIGHT_MAX {
@@ -89,7 +89,7 @@ impl LinkQueries {
     }
 
     /// Returns the notice that a second process with the peer's id is at `address`.
-    pub fn duplicate_notice(&self, address: IpAddr) -> Option<EncodedPeerMessage> {
+    pub(crate) fn duplicate_notice(&self, address: IpAddr) -> Option<EncodedPeerMessage> {
         let address = match address {
             IpAddr::V4(address) => address.to_ipv6_mapped(),
             IpAddr::V6(address) => address,
@@ -98,13 +98,13 @@ impl LinkQueries {
     }
 
     /// Returns the address in a frame from [`LinkQueries::duplicate_notice`].
-    pub fn duplicate_in(fields: &[u8]) -> Option<IpAddr> {
+    pub(crate) fn duplicate_in(fields: &[u8]) -> Option<IpAddr> {
         let ([REQUEST, ..], body) = fields.split_first_chunk::<HEADER_BYTES>()? else { return None };
         Some(Ipv6Addr::from(<[u8; 16]>::try_from(body.strip_prefix(DUPLICATE)?).ok()?).to_canonical())
     }
 
     /// Returns the response to send for an [`IncomingQuery`].
-    pub fn respond(&mut self, id: u64, text: &str) -> Option<EncodedPeerMessage> {
+    pub(crate) fn respond(&mut self, id: u64, text: &str) -> Option<EncodedPeerMessage> {
         self.received = self.received.checked_sub(1)?;
         Some(encode(
             RESPONSE,
@@ -114,7 +114,7 @@ impl LinkQueries {
     }
 
     /// Handles a frame for which [`LinkQueries::is_query`] is true. Malformed and excess frames are dropped, and their queries time out.
-    pub fn on_frame(&mut self, fields: &[u8]) -> Option<IncomingQuery> {
+    pub(crate) fn on_frame(&mut self, fields: &[u8]) -> Option<IncomingQuery> {
         let (&[kind, id @ ..], body) = fields.split_first_chunk::<HEADER_BYTES>()?;
         let id = u64::from_le_bytes(id);
         if kind == RESPONSE {

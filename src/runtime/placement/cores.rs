@@ -17,7 +17,7 @@ pub(super) struct PhysicalCore {
 
 impl PhysicalCore {
     /// Orders cores by the hardware alone, with neighbours adjacent.
-    pub fn position(&self) -> [usize; 4] {
+    pub(super) fn position(&self) -> [usize; 4] {
         [self.socket, self.node, self.cache, self.cpus[0]]
     }
 }

@@ -22,12 +22,12 @@ pub(super) struct ThreadCounts {
 
 impl ThreadCounts {
     /// Chooses the threads for `cpus` CPUs, of which each serial thread takes one.
-    pub fn for_cpus(config: &Config, cpus: usize) -> ThreadCounts {
+    pub(super) fn for_cpus(config: &Config, cpus: usize) -> ThreadCounts {
         ThreadCounts::choose(config, |serial| cpus.saturating_sub(serial))
     }
 
     /// Chooses the threads for `ranked` cores. The serial threads take the first ones whole, unless the number of shards is set.
-    pub fn for_cores(config: &Config, ranked: &[PhysicalCore]) -> ThreadCounts {
+    pub(super) fn for_cores(config: &Config, ranked: &[PhysicalCore]) -> ThreadCounts {
         let cpus_after = |serial| ranked.iter().skip(serial).map(|core| core.cpus.len()).sum();
         match config.threads.shards {
             Some(_) => ThreadCounts::for_cpus(config, cpus_after(0)),
@@ -50,11 +50,11 @@ impl ThreadCounts {
         ThreadCounts { shards: threads.shards.unwrap_or(by_default), has_pipeline, has_apply }
     }
 
-    pub fn event_loops(self) -> usize {
+    pub(super) fn event_loops(self) -> usize {
         self.shards + usize::from(self.has_pipeline)
     }
 
-    pub fn total(self) -> usize {
+    pub(super) fn total(self) -> usize {
         self.event_loops() + usize::from(self.has_apply)
     }
 }

@@ -27,7 +27,7 @@ struct ElectionResponder {
 }
 
 /// Starts the thread that accepts connections.
-pub fn listen(listeners: Arc<ZkLearnerListeners>, server: Arc<ServerShared>, own: u16) -> io::Result<()> {
+pub(super) fn listen(listeners: Arc<ZkLearnerListeners>, server: Arc<ServerShared>, own: u16) -> io::Result<()> {
     let responder = Arc::new(ElectionResponder { listeners, server, server_id: own, connections: AtomicUsize::new(0) });
     let accept =
         move || responder.listeners.accept_loop(&responder.listeners.election, |stream, _| responder.clone().on_connection(stream));

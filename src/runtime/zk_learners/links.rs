@@ -25,7 +25,7 @@ const RECALLED_WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Event from a connection thread to the learner core.
-pub enum ZkLearnerEvent {
+pub(super) enum ZkLearnerEvent {
     Accepted { stream: TcpStream, from: SocketAddr },
     Said { link: ConnId, said: ZkLearnerPacket },
     Gone { link: ConnId, why: String },
@@ -33,7 +33,7 @@ pub enum ZkLearnerEvent {
 
 /// Delivers events to the learner core and wakes it.
 #[derive(Clone)]
-pub struct ZkLearnerMailbox {
+pub(super) struct ZkLearnerMailbox {
     pub server: Arc<ServerShared>,
     pub core: usize,
     pub to: mpsc::SyncSender<ZkLearnerEvent>,
@@ -48,20 +48,20 @@ impl ZkLearnerMailbox {
 }
 
 /// Starts the thread that accepts learners from allowed addresses.
-pub fn listen(listeners: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
+pub(super) fn listen(listeners: Arc<ZkLearnerListeners>, mailbox: ZkLearnerMailbox) -> io::Result<()> {
     let accept = move || listeners.accept_loop(&listeners.quorum, |stream, from| mailbox.post(ZkLearnerEvent::Accepted { stream, from }));
     thread::Builder::new().name("learner-door".into()).spawn(accept)?;
     Ok(())
 }
 
 /// Data queued for a learner.
-pub enum ZkLearnerOutput {
+pub(super) enum ZkLearnerOutput {
     Bytes(Vec<u8>),
     Tree(Arc<TreeView>),
 }
 
 /// The sending side of a link. After it is dropped, queued data is still sent and then the connection is closed.
-pub struct ZkLearnerSender {
+pub(super) struct ZkLearnerSender {
     queue: mpsc::Sender<ZkLearnerOutput>,
     queued_bytes: Arc<AtomicUsize>,
     stream: Arc<TcpStream>,
@@ -71,7 +71,7 @@ pub struct ZkLearnerSender {
 
 impl ZkLearnerSender {
     /// Starts both threads of `link`.
-    pub fn start(stream: TcpStream, link: ConnId, mailbox: ZkLearnerMailbox) -> io::Result<ZkLearnerSender> {
+    pub(super) fn start(stream: TcpStream, link: ConnId, mailbox: ZkLearnerMailbox) -> io::Result<ZkLearnerSender> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let (stream, queued_bytes) = (Arc::new(stream), Arc::new(AtomicUsize::new(0)));
@@ -93,7 +93,7 @@ impl ZkLearnerSender {
         Ok(ZkLearnerSender { queue, queued_bytes, stream, sent })
     }
 
-    pub fn send(&self, piece: ZkLearnerOutput) {
+    pub(super) fn send(&self, piece: ZkLearnerOutput) {
         let bytes = if let ZkLearnerOutput::Bytes(bytes) = &piece { bytes.len() } else { 0 };
         if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
             tracing::warn!("closing the connection of a ZooKeeper learner: its send queue is full");
@@ -105,7 +105,7 @@ impl ZkLearnerSender {
     }
 
     /// Waits up to `DRAIN_TIMEOUT` for the queue to drain.
-    pub fn finish(self) {
+    pub(super) fn finish(self) {
         let ZkLearnerSender { queue, sent, .. } = self;
         drop(queue);
         // The channel carries no messages; it only disconnects.

@@ -36,7 +36,7 @@ const EVENTS_MAX: usize = 256;
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The quorum and election listeners for learners.
-pub struct ZkLearnerListeners {
+pub(crate) struct ZkLearnerListeners {
     quorum: TcpListenSocket,
     election: TcpListenSocket,
     allowed: Vec<IpAddr>,
@@ -46,7 +46,7 @@ pub struct ZkLearnerListeners {
 
 impl ZkLearnerListeners {
     /// Binds both ports without listening. Returns `None` if they are not configured.
-    pub fn bind(config: &config::LearnerPortsConfig) -> Result<Option<ZkLearnerListeners>, ListenError> {
+    pub(crate) fn bind(config: &config::LearnerPortsConfig) -> Result<Option<ZkLearnerListeners>, ListenError> {
         if !config.are_expected() {
             return Ok(None);
         }
@@ -95,7 +95,7 @@ impl ZkLearnerListeners {
 }
 
 /// Arguments of the learner thread.
-pub struct ZkLearnerThreadArgs {
+pub(crate) struct ZkLearnerThreadArgs {
     pub ends: ShardChannels,
     pub listeners: ZkLearnerListeners,
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
@@ -123,7 +123,7 @@ struct ZkLearnerDriver {
 }
 
 /// Starts the thread.
-pub fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
+pub(crate) fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
         let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, progress, milestones } = args;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 /// The last sequence number issued under each parent, keyed by the parent's path and czxid.
 #[derive(Default)]
-pub struct Sequences(BTreeMap<(String, Zxid), u64>);
+pub(super) struct Sequences(BTreeMap<(String, Zxid), u64>);
 
 impl Sequences {
     /// Checks the name of a new sequential node. `requested` is the path without the number.
-    pub fn made(&mut self, requested: &str, made: &str, parent: &str, parent_czxid: Zxid) {
+    pub(super) fn made(&mut self, requested: &str, made: &str, parent: &str, parent_czxid: Zxid) {
         let suffix = made.strip_prefix(requested).unwrap_or("");
         let number = match suffix.parse::<u64>() {
             Ok(number) if suffix.len() == 10 && suffix.bytes().all(|b| b.is_ascii_digit()) => number,
@@ -24,13 +24,13 @@ impl Sequences {
     }
 
     /// Drops the counters of a deleted subtree.
-    pub fn tree_gone(&mut self, path: &str) {
+    pub(super) fn tree_gone(&mut self, path: &str) {
         let inside = |at: &str| at.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
         self.0.retain(|(at, _), _| !inside(at));
     }
 
     /// Drops the counter of a deleted node.
-    pub fn gone(&mut self, path: &str, czxid: Zxid) {
+    pub(super) fn gone(&mut self, path: &str, czxid: Zxid) {
         self.0.remove(&(path.to_string(), czxid));
     }
 }

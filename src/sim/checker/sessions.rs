@@ -17,7 +17,7 @@ pub(super) struct CheckedSessionClock {
 
 impl CheckedSessionClock {
     /// Creates the clock of a session requested at `requested_ms` and committed at `now_ms`.
-    pub fn new(owner: CheckedConnId, timeout_ms: i32, requested_ms: u64, now_ms: u64) -> CheckedSessionClock {
+    pub(super) fn new(owner: CheckedConnId, timeout_ms: i32, requested_ms: u64, now_ms: u64) -> CheckedSessionClock {
         CheckedSessionClock {
             owner,
             received_ms: requested_ms,
@@ -27,7 +27,7 @@ impl CheckedSessionClock {
         }
     }
 
-    pub fn heard(&mut self, now_ms: u64, in_touch: bool) {
+    pub(super) fn heard(&mut self, now_ms: u64, in_touch: bool) {
         self.received_anywhere_ms = now_ms;
         if in_touch {
             if now_ms >= self.received_ms + self.timeout_ms {

@@ -18,7 +18,7 @@ const RECURSIVE: u8 = 8;
 
 /// The kind of watch that a request registers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CheckedWatchMode {
+pub(super) enum CheckedWatchMode {
     Data,
     Child,
     Persistent,
@@ -35,7 +35,7 @@ struct DueEvent {
 }
 
 /// The expected watch state of one connection.
-pub struct ExpectedWatches {
+pub(super) struct ExpectedWatches {
     paths: BTreeMap<Rc<str>, u8>,
     recursive: usize,
     due: VecDeque<DueEvent>,
@@ -53,7 +53,7 @@ pub struct ExpectedWatches {
 }
 
 impl ExpectedWatches {
-    pub fn new(ids: Ids) -> ExpectedWatches {
+    pub(super) fn new(ids: Ids) -> ExpectedWatches {
         ExpectedWatches {
             paths: BTreeMap::new(),
             recursive: 0,
@@ -68,13 +68,13 @@ impl ExpectedWatches {
     }
 
     /// Handles an auth response. Later events are filtered by these identities.
-    pub fn authenticated(&mut self, ids: Ids) {
+    pub(super) fn authenticated(&mut self, ids: Ids) {
         let before = std::mem::replace(&mut self.ids, ids);
         self.ids_before.get_or_insert(before);
     }
 
     /// Collects the events due up to `zxid`.
-    pub fn advance(&mut self, model: &Model, zxid: Zxid) {
+    pub(super) fn advance(&mut self, model: &Model, zxid: Zxid) {
         while !self.paths.is_empty()
             && let Some(notice) = model.notice_at(self.next_notice)
             && notice.zxid <= zxid
@@ -132,7 +132,7 @@ impl ExpectedWatches {
     }
 
     /// Checks a received event. The caller must have advanced to its zxid.
-    pub fn event(&mut self, zxid: Zxid, kind: i32, path: &str) {
+    pub(super) fn event(&mut self, zxid: Zxid, kind: i32, path: &str) {
         while let Some(due) = self.due.pop_front() {
             if due.zxid == zxid && due.kind == kind && *due.path == *path {
                 return;
@@ -148,12 +148,12 @@ impl ExpectedWatches {
     }
 
     /// Records a catch-up event, which has no zxid.
-    pub fn catch_up(&mut self, kind: i32, path: &str) {
+    pub(super) fn catch_up(&mut self, kind: i32, path: &str) {
         self.caught_up.push((kind, path.into()));
     }
 
     /// Asserts that no event is outstanding.
-    pub fn none_due(&mut self, id: &str, zxid: Zxid) {
+    pub(super) fn none_due(&mut self, id: &str, zxid: Zxid) {
         if let Some(due) = self.due.iter().find(|due| due.must) {
             violated(id, format_args!("a client saw {zxid} without an earlier event: {due:?}"));
         }
@@ -165,7 +165,7 @@ impl ExpectedWatches {
     }
 
     /// Registers a watch as of the current zxid.
-    pub fn register(&mut self, model: &Model, path: &str, mode: CheckedWatchMode) {
+    pub(super) fn register(&mut self, model: &Model, path: &str, mode: CheckedWatchMode) {
         if self.paths.is_empty() {
             self.next_notice = model.notices_after(self.upto);
         }
@@ -193,12 +193,12 @@ impl ExpectedWatches {
     }
 
     /// Whether the path is watched in a mode that `kind` names.
-    pub fn has(&self, path: &str, kind: i32) -> bool {
+    pub(super) fn has(&self, path: &str, kind: i32) -> bool {
         self.paths.get(path).is_some_and(|have| have & ExpectedWatches::named(kind) != 0)
     }
 
     /// Removes the watches of type `kind`. Returns false if there were none.
-    pub fn remove(&mut self, path: &str, kind: i32) -> bool {
+    pub(super) fn remove(&mut self, path: &str, kind: i32) -> bool {
         if !self.has(path, kind) {
             return false;
         }
@@ -214,7 +214,7 @@ impl ExpectedWatches {
 
     /// Checks the catch-up events of a setWatches and registers its remaining watches, at the current zxid. `ids` are the client's
     /// identities at the time of the request.
-    pub fn set(&mut self, model: &Model, lists: &WatchLists, ids: &Ids) -> usize {
+    pub(super) fn set(&mut self, model: &Model, lists: &WatchLists, ids: &Ids) -> usize {
         let zxid = self.upto;
         let mut notified = Vec::new();
         let mut arm = Vec::new();

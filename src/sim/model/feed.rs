@@ -28,7 +28,7 @@ pub(crate) struct ModelFeedChange {
 
 impl ModelFeedChange {
     /// Returns the change as a consumer with these identities sees it, going by the ACL at the time alone.
-    pub fn seen_by(&self, ids: &[AuthId]) -> Option<FeedChange<'_>> {
+    pub(crate) fn seen_by(&self, ids: &[AuthId]) -> Option<FeedChange<'_>> {
         let bare = |kind| FeedChange { kind, path: &self.path, data: None, stat: None };
         match (permits(&self.acl, ids, READ), self.kind) {
             (true, FeedChangeKind::Deleted) => Some(bare(self.kind)),
@@ -37,7 +37,7 @@ impl ModelFeedChange {
         }
     }
 
-    pub fn is_parent_readable(&self, ids: &[AuthId]) -> bool {
+    pub(crate) fn is_parent_readable(&self, ids: &[AuthId]) -> bool {
         permits(&self.parent_acl, ids, READ)
     }
 }

@@ -24,7 +24,7 @@ struct SimClientLink {
 }
 
 impl ClientSlot {
-    pub fn new(id: u64, plan: &SimPlan, rng: &mut SimRng) -> ClientSlot {
+    pub(super) fn new(id: u64, plan: &SimPlan, rng: &mut SimRng) -> ClientSlot {
         let mut client = SimClient::new(id, plan.focus, plan.linearizable_reads, rng);
         if plan.has_sustained_slowness() {
             // No request transfers leadership, so every election is the servers' own decision.
@@ -42,17 +42,17 @@ impl ClientSlot {
     }
 
     /// Describes the client's state for a violation report.
-    pub fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         let at = self.link.as_ref().map(|l| (l.server, l.shard, l.closing, l.to_server.len(), l.to_client.len()));
         format!("{} at {at:?}", self.client.describe())
     }
 
-    pub fn server(&self) -> Option<u16> {
+    pub(super) fn server(&self) -> Option<u16> {
         self.link.as_ref().map(|link| link.server)
     }
 
     /// Whether the client is connected and has no request in flight.
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.link.is_some() && self.client.is_idle()
     }
 }

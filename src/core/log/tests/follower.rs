@@ -34,14 +34,14 @@ fn end(history: &[LoggedBatch], count: usize) -> LogPosition {
 
 /// A history and the number of its batches that were reported as durable.
 #[derive(Clone, Default)]
-pub struct ExpectedHistory {
+pub(super) struct ExpectedHistory {
     pub history: Vec<LoggedBatch>,
     pub acked: usize,
 }
 
 /// The states that recovery is allowed to find.
 #[derive(Clone)]
-pub struct FollowerLogModel {
+pub(super) struct FollowerLogModel {
     pub now: ExpectedHistory,
     pub former: Vec<ExpectedHistory>,
     /// Number of committed batches. These are never truncated.
@@ -56,7 +56,7 @@ pub struct FollowerLogModel {
 
 /// Event counts, to detect a scenario that exercises nothing.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct ScenarioCounts {
+pub(super) struct ScenarioCounts {
     pub cuts: u32,
     pub cuts_in_flight: u32,
     pub promises: u32,
@@ -104,12 +104,12 @@ impl ExpectedHistory {
 }
 
 impl FollowerLogModel {
-    pub fn tail(&self) -> LogPosition {
+    pub(super) fn tail(&self) -> LogPosition {
         end(&self.now.history, self.now.history.len())
     }
 
     /// Asserts that the recovered state is allowed, and adopts it as the current one.
-    pub fn restart<D: Disk>(&mut self, disk: &D, found: &RecoveredLog) {
+    pub(super) fn restart<D: Disk>(&mut self, disk: &D, found: &RecoveredLog) {
         let (start, batches) = load(disk, found);
         let count = self.now.count(found, start, &batches);
         if count.is_none() {
@@ -145,12 +145,12 @@ fn count_to_zxid(history: &[LoggedBatch], zxid: Zxid) -> usize {
 }
 
 /// Opens the directory, formatting it first if necessary.
-pub fn start<D: Disk>(disk: &D, model: &mut FollowerLogModel) -> Result<RecoveredLog, RecoveryError> {
+pub(super) fn start<D: Disk>(disk: &D, model: &mut FollowerLogModel) -> Result<RecoveredLog, RecoveryError> {
     power::open(disk, &FORMAT, &mut model.formatted)
 }
 
 /// A running follower that performs one operation at a time, in random order.
-pub struct TestFollower<'d> {
+pub(super) struct TestFollower<'d> {
     disk: &'d SimDisk,
     pub journal: Journal,
     now_ms: u64,
@@ -168,7 +168,7 @@ fn fatal(errno: Errno) -> DiskFailure {
 }
 
 impl<'d> TestFollower<'d> {
-    pub fn new(disk: &'d SimDisk, found: &RecoveredLog, seed: u64) -> TestFollower<'d> {
+    pub(super) fn new(disk: &'d SimDisk, found: &RecoveredLog, seed: u64) -> TestFollower<'d> {
         TestFollower {
             disk,
             journal: Journal::new(found, CONFIG, u128::from(seed)),
@@ -184,7 +184,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Starts a follower and runs `steps` random steps. Returns an error if the process would exit.
-    pub fn run(disk: &'d SimDisk, model: &mut FollowerLogModel, seed: u64, steps: u32) -> Result<TestFollower<'d>, DiskFailure> {
+    pub(super) fn run(disk: &'d SimDisk, model: &mut FollowerLogModel, seed: u64, steps: u32) -> Result<TestFollower<'d>, DiskFailure> {
         let failed = |error: RecoveryError| DiskFailure { file: format!("start: {error}"), offset: 0, errno: Errno::EIO };
         let found = start(disk, model).map_err(failed)?;
         model.restart(disk, &found);
@@ -196,7 +196,7 @@ impl<'d> TestFollower<'d> {
         Ok(follower)
     }
 
-    pub fn step(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn step(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         match self.rng.below(64) {
             0..=19 => self.append(model),
             20..=37 => self.complete(model),
@@ -211,7 +211,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Completes all writes and jobs in flight.
-    pub fn settle(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn settle(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         for _ in 0..40 {
             self.complete(model)?;
             self.background(model)?;
@@ -263,7 +263,7 @@ impl<'d> TestFollower<'d> {
         model.former.clear();
     }
 
-    pub fn append(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn append(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         if !self.journal.ready() {
             return Ok(());
         }
@@ -288,7 +288,7 @@ impl<'d> TestFollower<'d> {
         self.execute(model, effects)
     }
 
-    pub fn complete(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn complete(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         if self.installing.is_none() && self.rng.chance(40) && model.committed < model.now.acked {
             model.committed += self.rng.below(model.now.acked - model.committed + 1);
         }
@@ -298,24 +298,24 @@ impl<'d> TestFollower<'d> {
         self.call(model, |journal, out| journal.on_written(op, result, now_ms, out))
     }
 
-    pub fn background(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn background(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         let Some(job) = self.job.take() else { return Ok(()) };
         let (result, now_ms) = (job.run(self.disk), self.now_ms);
         self.call(model, |journal, out| journal.background_done(result, now_ms, out))
     }
 
-    pub fn tick(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn tick(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         self.now_ms += 10;
         let now_ms = self.now_ms;
         self.call(model, |journal, out| journal.tick(now_ms, out))
     }
 
-    pub fn pass(&mut self, ms: u64) {
+    pub(super) fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
     }
 
     /// Starts a snapshot of the committed state if one is due, and writes it on the next call, after the log has advanced.
-    pub fn snapshot(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn snapshot(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         let Some(position) = self.snapshot.take() else {
             let floor = self.journal.superblock().snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
             let committed = end(&model.now.history, model.committed);
@@ -331,7 +331,7 @@ impl<'d> TestFollower<'d> {
         self.call(model, |journal, out| journal.snapshot_written(result, now_ms, out))
     }
 
-    pub fn promise(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn promise(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         let last = model.requested.last().copied().unwrap_or(model.promised);
         let epoch = last.epoch + self.rng.below(3) as u32;
         let promise = EpochPromise { epoch, to: self.rng.below(5) as u64, member: self.rng.chance(80), ..last };
@@ -341,7 +341,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Truncates at a random batch boundary at or after the commit point.
-    pub fn truncate(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn truncate(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         let most = if self.write.is_some() { model.now.acked + 1 } else { model.now.history.len() };
         let uncommitted = most.min(model.now.history.len()).saturating_sub(model.committed);
         if self.installing.is_some() || uncommitted == 0 {
@@ -352,7 +352,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Truncates the log to `count` batches. Later batches use a new epoch.
-    pub fn cut(&mut self, model: &mut FollowerLogModel, count: usize) -> Result<(), DiskFailure> {
+    pub(super) fn cut(&mut self, model: &mut FollowerLogModel, count: usize) -> Result<(), DiskFailure> {
         let to = end(&model.now.history, count);
         model.tally.cuts += 1;
         model.tally.cuts_in_flight += u32::from(self.write.is_some());
@@ -366,7 +366,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Installs a snapshot from a leader whose history diverges after the commit point.
-    pub fn install(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn install(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         if self.installing.is_some() || self.rng.chance(60) {
             return Ok(());
         }
@@ -395,7 +395,7 @@ impl<'d> TestFollower<'d> {
     }
 
     /// Reads the log for a peer with a possibly stale map, and checks the result against the log as of that map.
-    pub fn feed(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
+    pub(super) fn feed(&mut self, model: &mut FollowerLogModel) -> Result<(), DiskFailure> {
         if self.installing.is_none() && (self.maps.is_empty() || self.rng.chance(50)) {
             let acked = model.now.acked;
             if self.maps.len() == 8 {

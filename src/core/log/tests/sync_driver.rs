@@ -7,7 +7,7 @@ use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 
 /// Calls `act` and executes all resulting effects.
-pub fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal, &mut Vec<JournalEffect>)) {
+pub(super) fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal, &mut Vec<JournalEffect>)) {
     let mut effects = Vec::new();
     act(journal, &mut effects);
     while let Some(effect) = effects.pop() {
@@ -24,7 +24,7 @@ pub fn run(disk: &SimDisk, journal: &mut Journal, act: impl FnOnce(&mut Journal,
 }
 
 /// Builds a log of `count` batches with `bytes` of data each, in segments of `segment_bytes`.
-pub fn log(disk: &SimDisk, segment_bytes: u64, config: LogConfig, count: u32, bytes: usize) -> (Journal, Vec<LogPosition>) {
+pub(super) fn log(disk: &SimDisk, segment_bytes: u64, config: LogConfig, count: u32, bytes: usize) -> (Journal, Vec<LogPosition>) {
     recovery::format(disk, &recovery::FormatOptions { segment_bytes, ..FORMAT }).unwrap();
     let found = recovery::open(disk).unwrap();
     let mut journal = Journal::new(&found, config, 1);

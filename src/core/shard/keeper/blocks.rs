@@ -33,7 +33,7 @@ pub(super) struct Block<'a> {
 
 impl<'a> Block<'a> {
     /// Returns the block at the start of `input`, or `None` if it is incomplete.
-    pub fn first(input: &'a [u8]) -> Result<Option<Block<'a>>, BlockError> {
+    pub(super) fn first(input: &'a [u8]) -> Result<Option<Block<'a>>, BlockError> {
         let Some(&[method, ref sizes @ ..]) = input.get(CHECKSUM_BYTES..HEADER_BYTES) else { return Ok(None) };
         let size = |index: usize| u32::from_le_bytes(sizes.as_chunks().0[index]) as usize;
         let (block_bytes, plain_bytes) = (CHECKSUM_BYTES + size(0), size(1));
@@ -46,7 +46,7 @@ impl<'a> Block<'a> {
         Ok(input.get(..block_bytes).map(|bytes| Block { bytes, plain_bytes }))
     }
 
-    pub fn decompress(&self) -> Result<Vec<u8>, BlockError> {
+    pub(super) fn decompress(&self) -> Result<Vec<u8>, BlockError> {
         if self.bytes[..CHECKSUM_BYTES] != checksum(self.bytes) {
             return Err(BlockError::Checksum);
         }

@@ -107,7 +107,7 @@ pub(in crate::shard) struct Framing {
 
 impl Framing {
     /// Recognizes a Keeper handshake by its first [`SIGNATURE_BYTES`].
-    pub fn detect(first: &[u8]) -> Option<Framing> {
+    pub(crate) fn detect(first: &[u8]) -> Option<Framing> {
         let mut fields = JuteReader::new(first);
         let (len @ 44..=47, version @ COMPRESSION_VERSION..=TRACING_VERSION) = (fields.i32().ok()?, fields.i32().ok()?) else {
             return None;
@@ -122,7 +122,7 @@ impl Framing {
     }
 
     /// Returns how many bytes [`Framing::decode`] would process, or `None` if it needs more input.
-    pub fn next_step_bytes(&self, input: &[u8]) -> Option<usize> {
+    pub(crate) fn next_step_bytes(&self, input: &[u8]) -> Option<usize> {
         match self.request {
             RequestPart::Handshake { connect_bytes } => Some(4 + connect_bytes + self.option_bytes()).filter(|all| *all <= input.len()),
             _ if self.is_compressed => Some(Block::first(input).transpose()?.map_or(0, |block| block.bytes.len().max(block.plain_bytes))),
@@ -131,7 +131,7 @@ impl Framing {
     }
 
     /// Translates the handshake, one block or one chunk. Returns the number of bytes consumed.
-    pub fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, FramingError> {
+    pub(crate) fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, FramingError> {
         if self.is_compressed {
             let Some(block) = Block::first(input)? else { return Ok(0) };
             self.decode_plain(&block.decompress()?, out)?;
@@ -196,7 +196,7 @@ impl Framing {
     /// Translates the next bytes of output. The first ones hold the whole handshake response, which is never compressed.
     ///
     /// A block ends with its frame. ClickHouse waits for the socket after each response, so it would not notice a second one in the block.
-    pub fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode(&mut self, mut frames: &[u8]) -> Vec<u8> {
         // The shortest frame has 20 bytes, and gains 4 with a wide xid.
         let (mut out, mut block) = (Vec::with_capacity(frames.len() + frames.len() / 5), Vec::new());
         while !frames.is_empty() {

@@ -27,12 +27,12 @@ pub(super) mod shadow {
         fn __asan_unpoison_memory_region(at: *const u64, bytes: usize);
     }
 
-    pub fn hide(at: *const u64, words: usize) {
+    pub(crate) fn hide(at: *const u64, words: usize) {
         // SAFETY: only marks memory that the heap owns, without modifying it.
         unsafe { __asan_poison_memory_region(at, words * 8) }
     }
 
-    pub fn show(at: *const u64, words: usize) {
+    pub(crate) fn show(at: *const u64, words: usize) {
         // SAFETY: as above.
         unsafe { __asan_unpoison_memory_region(at, words * 8) }
     }
@@ -40,9 +40,9 @@ pub(super) mod shadow {
 
 #[cfg(not(asan))]
 pub(super) mod shadow {
-    pub fn hide(_at: *const u64, _words: usize) {}
+    pub(crate) fn hide(_at: *const u64, _words: usize) {}
 
-    pub fn show(_at: *const u64, _words: usize) {}
+    pub(crate) fn show(_at: *const u64, _words: usize) {}
 }
 
 pub(super) struct LargeObject {

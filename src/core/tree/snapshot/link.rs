@@ -36,29 +36,29 @@ pub(super) struct UnlinkedNodes {
 
 impl UnlinkedNodes {
     /// `state` must be empty.
-    pub fn new(state: &mut TreeState) -> UnlinkedNodes {
+    pub(super) fn new(state: &mut TreeState) -> UnlinkedNodes {
         let mut nodes = UnlinkedNodes::default();
         assert_eq!(nodes.number_of(state, ROOT), ROOT);
         nodes
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.nodes.len() + usize::from(self.has_root)
     }
 
     /// Returns the number for the node in `slot`. The first call assigns it, with a record that has no node yet.
-    pub fn number_of(&mut self, state: &mut TreeState, slot: u32) -> u32 {
+    pub(super) fn number_of(&mut self, state: &mut TreeState, slot: u32) -> u32 {
         let (heap, root) = state.parts();
         *self.numbers.entry(slot).or_insert_with(|| root.nodes.add_extra(heap, HeapHandle::NONE, &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT)))
     }
 
     /// Like [`UnlinkedNodes::number_of`], for the node itself. The caller must enter it in the record.
-    pub fn claim_number(&mut self, state: &mut TreeState, slot: u32) -> LoadResult<u32> {
+    pub(super) fn claim_number(&mut self, state: &mut TreeState, slot: u32) -> LoadResult<u32> {
         let number = self.number_of(state, slot);
         if record(state, number).node.is_none() { Ok(number) } else { Err(SAME_SLOT) }
     }
 
-    pub fn push(&mut self, slot: u32, parent: u32, node: HeapHandle) {
+    pub(super) fn push(&mut self, slot: u32, parent: u32, node: HeapHandle) {
         match slot {
             ROOT => self.has_root = true,
             _ => self.nodes.push(UnlinkedNode { parent, slot, node }),
@@ -66,7 +66,7 @@ impl UnlinkedNodes {
     }
 
     /// Links and indexes all nodes. `run_all`: see [`super::SnapshotLoader::finish_with`].
-    pub fn link(self, state: &mut TreeState, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
+    pub(super) fn link(self, state: &mut TreeState, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
         if !self.has_root {
             return Err("root node is missing");
         }

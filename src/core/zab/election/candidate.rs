@@ -35,7 +35,7 @@ pub(in crate::zab) struct CandidateState {
 
 impl CandidateState {
     /// Votes for this server. Vote requests are sent once that promise is durable.
-    pub fn start(cx: &mut ZabContext, campaign: Campaign) -> CandidateState {
+    pub(crate) fn start(cx: &mut ZabContext, campaign: Campaign) -> CandidateState {
         falconer_wire::mark!("election started");
         let (Campaign { epoch, term, renews, cluster, .. }, started_ms) = (&campaign, cx.now_ms);
         // Until the promise is durable. The followers of a renewing leader wait meanwhile, so its disk must not stall.
@@ -50,7 +50,7 @@ impl CandidateState {
         CandidateState { campaign, granted: BTreeMap::new(), has_requested: false, started_ms, next_ms, until_ms }
     }
 
-    pub fn assert_invariants(&self, cx: &ZabContext) {
+    pub(crate) fn assert_invariants(&self, cx: &ZabContext) {
         let has_promised = (cx.disk.promise().epoch, cx.disk.promise().to) == (self.campaign.epoch, u64::from(cx.me()));
         assert!(has_promised || cx.disk.is_writing_promise() && !self.has_requested, "a candidate votes for itself first");
         assert_eq!(self.has_requested, !self.granted.is_empty(), "votes count only once they were requested");
@@ -58,16 +58,16 @@ impl CandidateState {
     }
 
     /// During a renewal, returns the epochs from the first that this server has led up to the new one.
-    pub fn renewed_epochs(&self) -> Option<Range<u32>> {
+    pub(crate) fn renewed_epochs(&self) -> Option<Range<u32>> {
         self.campaign.renews.map(|first| first..self.campaign.epoch)
     }
 
-    pub fn deadline_ms(&self) -> u64 {
+    pub(crate) fn deadline_ms(&self) -> u64 {
         self.next_ms.min(self.until_ms)
     }
 
     #[must_use]
-    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+    pub(crate) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if cx.now_ms >= self.until_ms {
             cx.timeouts.on_campaign_timeout();
             return Some(NextRole::Looking(PreVoteDelay::Random, Cause::CampaignTimedOut { after_ms: cx.now_ms - self.started_ms }));
@@ -88,7 +88,7 @@ impl CandidateState {
 
     /// Requests votes, if our own promise and the log that we report are durable.
     #[must_use]
-    pub fn send_vote_requests(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+    pub(crate) fn send_vote_requests(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if cx.disk.promise().epoch != self.campaign.epoch || !cx.is_disk_idle() {
             return None;
         }
@@ -102,14 +102,14 @@ impl CandidateState {
         self.count_votes(cx)
     }
 
-    pub fn request_vote(&self, cx: &mut ZabContext, peer: u16) {
+    pub(crate) fn request_vote(&self, cx: &mut ZabContext, peer: u16) {
         if self.has_requested && !self.granted.contains_key(&peer) && cx.voters.is_voter(peer) {
             cx.send_new_epoch(peer, self.campaign.epoch, self.campaign.term);
         }
     }
 
     #[must_use]
-    pub fn on_message(&mut self, cx: &ZabContext, peer: u16, message: &PeerMessage<'_>) -> Option<NextRole> {
+    pub(crate) fn on_message(&mut self, cx: &ZabContext, peer: u16, message: &PeerMessage<'_>) -> Option<NextRole> {
         match *message {
             PeerMessage::AckEpoch { epoch, granted: false, promised, .. } => self.on_vote_rejected(cx, peer, epoch, promised),
             _ => None,

@@ -21,18 +21,18 @@ pub(in crate::zab) struct LookingState {
 }
 
 impl LookingState {
-    pub fn new(next_round_ms: u64) -> LookingState {
+    pub(crate) fn new(next_round_ms: u64) -> LookingState {
         let (responses, previous, leased) = Default::default();
         LookingState { next_round_ms, requested_ms: None, round: 0, responses, previous, leased }
     }
 
-    pub fn deadline_ms(&self, cx: &ZabContext) -> u64 {
+    pub(crate) fn deadline_ms(&self, cx: &ZabContext) -> u64 {
         if cx.may_pre_vote() { self.next_round_ms } else { self.next_round_ms.max(cx.now_ms + cx.config.heartbeat_ms) }
     }
 
     /// Starts a pre-vote round when one is due. If a disk write is pending, the round starts when it completes.
     #[must_use]
-    pub fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
+    pub(crate) fn tick(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         if cx.now_ms >= self.next_round_ms && cx.may_pre_vote() { self.start_pre_vote(cx) } else { None }
     }
 
@@ -53,7 +53,7 @@ impl LookingState {
     }
 
     /// Includes `peer` in the current round, because it has just connected or has lost its leader.
-    pub fn send_pre_vote(&mut self, cx: &mut ZabContext, peer: u16) {
+    pub(crate) fn send_pre_vote(&mut self, cx: &mut ZabContext, peer: u16) {
         if self.requested_ms.is_some() && cx.is_disk_idle() {
             // Two servers that ask each other at the same time must not both grant.
             self.requested_ms = Some(cx.now_ms);
@@ -149,7 +149,7 @@ impl LookingState {
         Some(NextRole::Candidate(Campaign { epoch: highest + 1, term, renews: None, cluster, supporters }))
     }
 
-    pub fn no_leader_reason(&self, cx: &ZabContext) -> Option<String> {
+    pub(crate) fn no_leader_reason(&self, cx: &ZabContext) -> Option<String> {
         if let Some(obstacle) = cx.bootstrap.no_bootstrap_reason().filter(|_| cx.is_empty()) {
             return Some(obstacle);
         }

@@ -28,7 +28,7 @@ pub(super) struct RelayState {
 }
 
 impl RelayState {
-    pub fn new(wait_until_ms: u64) -> RelayState {
+    pub(super) fn new(wait_until_ms: u64) -> RelayState {
         RelayState {
             wait_until_ms,
             next_choice_ms: 0,
@@ -92,14 +92,14 @@ impl FollowerState {
     }
 
     /// Returns the last heartbeat round to report to the leader.
-    pub fn reported_round(&self) -> u64 {
+    pub(crate) fn reported_round(&self) -> u64 {
         if self.source == self.leader { self.round } else { self.relay.reported_round }
     }
 
     // ---- a relay
 
     /// Handles an observer's request to replicate from this server.
-    pub fn on_relay_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
+    pub(crate) fn on_relay_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
         if epoch == self.epoch && self.relay.is_offered {
             self.observers.start_sync(cx, peer, vote);
         } else if cx.config.relays {
@@ -153,7 +153,7 @@ impl FollowerState {
     }
 
     /// Repeats the relay offer on a new connection.
-    pub fn send_relay_offer(&self, cx: &mut ZabContext, peer: u16) {
+    pub(crate) fn send_relay_offer(&self, cx: &mut ZabContext, peer: u16) {
         if self.relay.is_offered {
             cx.outbox.send(peer, &PeerMessage::Feeds { epoch: self.epoch, on: true });
         }

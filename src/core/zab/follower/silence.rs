@@ -23,18 +23,18 @@ pub(super) struct LeaderPoll {
 
 impl FollowerState {
     /// The leader repeats its invitation until the promise is durable here, and sends nothing else meanwhile.
-    pub fn is_repeated_invitation(&self, message: &PeerMessage<'_>) -> bool {
+    pub(crate) fn is_repeated_invitation(&self, message: &PeerMessage<'_>) -> bool {
         self.stage == FollowerStage::Promising && matches!(*message, PeerMessage::NewEpoch { epoch, .. } if epoch == self.epoch)
     }
 
-    pub fn on_partial_message(&mut self, cx: &mut ZabContext, peer: u16) {
+    pub(crate) fn on_partial_message(&mut self, cx: &mut ZabContext, peer: u16) {
         if peer == self.source {
             self.progress_ms = cx.now_ms;
         }
         self.on_sign_of_life(cx, peer);
     }
 
-    pub fn on_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16) {
+    pub(crate) fn on_sign_of_life(&mut self, cx: &mut ZabContext, peer: u16) {
         if peer == self.source {
             cx.timeouts.on_silence(Silence::Source, cx.now_ms.saturating_sub(self.received_ms), cx.now_ms);
             (self.received_ms, self.poll) = (self.received_ms.max(cx.now_ms), None);
@@ -43,7 +43,7 @@ impl FollowerState {
         }
     }
 
-    pub fn on_own_stall(&mut self, stall: OwnStall) {
+    pub(crate) fn on_own_stall(&mut self, stall: OwnStall) {
         stall.discount(&mut self.received_ms);
     }
 
@@ -53,7 +53,7 @@ impl FollowerState {
     }
 
     /// Whether the leader has been silent long enough to believe a peer that reports a full election timeout.
-    pub fn suspects_leader(&self, cx: &ZabContext) -> bool {
+    pub(crate) fn suspects_leader(&self, cx: &ZabContext) -> bool {
         let (silent_ms, timeout_ms) = self.source_silence_ms(cx);
         silent_ms >= timeout_ms * 2 / 3
     }
@@ -112,14 +112,14 @@ impl FollowerState {
 
     /// Handles a granted pre-vote while this server still follows.
     #[must_use]
-    pub fn on_poll_granted(&mut self, cx: &mut ZabContext, peer: u16, round: u64) -> Option<NextRole> {
+    pub(crate) fn on_poll_granted(&mut self, cx: &mut ZabContext, peer: u16, round: u64) -> Option<NextRole> {
         let poll = self.poll.as_mut().filter(|poll| poll.round == round)?;
         poll.agreed.insert(peer);
         cx.voters.is_quorum(|server| poll.agreed.contains(&server)).then(|| self.leave_silent_leader(cx))
     }
 
     #[must_use]
-    pub fn leave_silent_leader(&self, cx: &mut ZabContext) -> NextRole {
+    pub(crate) fn leave_silent_leader(&self, cx: &mut ZabContext) -> NextRole {
         falconer_wire::mark!("follower times out its leader");
         let (silent_ms, timeout_ms) = self.source_silence_ms(cx);
         cx.abandoned = Some(AbandonedLeader { server: self.leader, epoch: self.epoch, timeout_ms, at_ms: cx.now_ms });

@@ -25,7 +25,7 @@ pub enum TransferOutcome {
 }
 
 impl LeaderState {
-    pub fn lacks_disk_space(&self, cx: &ZabContext) -> bool {
+    pub(crate) fn lacks_disk_space(&self, cx: &ZabContext) -> bool {
         if !cx.full && !self.learners.iter().any(|(_, learner)| learner.counts && learner.full) {
             return false;
         }
@@ -49,16 +49,16 @@ impl LeaderState {
     }
 
     /// Returns the requested successor, or else the best one: among responsive voters with disk space, the longest log, then the highest id.
-    pub fn best_successor(&self, cx: &ZabContext) -> Option<u16> {
+    pub(crate) fn best_successor(&self, cx: &ZabContext) -> Option<u16> {
         let could = |(id, learner): &(u16, &Learner)| learner.could_lead() && cx.voters.is_voter(*id) && self.is_responsive(cx, *id);
         self.successor.or_else(|| self.learners.iter().filter(could).map(|(id, learner)| (learner.acked, id)).max().map(|(_, id)| id))
     }
 
-    pub fn is_transferring(&self) -> bool {
+    pub(crate) fn is_transferring(&self) -> bool {
         self.transfer_since_ms.is_some()
     }
 
-    pub fn transfer_to(&mut self, cx: &ZabContext, server: u16) -> TransferOutcome {
+    pub(crate) fn transfer_to(&mut self, cx: &ZabContext, server: u16) -> TransferOutcome {
         if !cx.voters.is_voter(server) {
             return TransferOutcome::Unable;
         }
@@ -74,7 +74,7 @@ impl LeaderState {
     }
 
     /// Starts a transfer to the best successor. Returns false if the others cannot take over.
-    pub fn transfer_to_best(&mut self, cx: &ZabContext) -> bool {
+    pub(crate) fn transfer_to_best(&mut self, cx: &ZabContext) -> bool {
         let successor = self.best_successor(cx);
         if !self.established || successor.is_none() || !self.others_can_lead(cx, Zxid::begin(self.epoch)) {
             return false;
@@ -110,7 +110,7 @@ impl LeaderState {
 
     /// Steps down if a transfer is in flight and the successors have the whole log.
     #[must_use]
-    pub fn complete_transfer(&self, cx: &ZabContext) -> Option<NextRole> {
+    pub(crate) fn complete_transfer(&self, cx: &ZabContext) -> Option<NextRole> {
         if !self.is_transferring() || !self.others_can_lead(cx, cx.log.appended().zxid) {
             return None;
         }

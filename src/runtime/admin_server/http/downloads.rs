@@ -85,7 +85,7 @@ impl Body for DownloadBody {
 }
 
 /// Starts downloads and limits their number.
-pub struct Downloads {
+pub(super) struct Downloads {
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
     permits: Arc<Semaphore>,
@@ -167,7 +167,7 @@ impl Write for ViewSender<'_> {
 }
 
 impl Downloads {
-    pub fn new(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> Downloads {
+    pub(super) fn new(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> Downloads {
         Downloads { server, disk, permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)), sync_session: Mutex::new(None) }
     }
 
@@ -222,7 +222,7 @@ impl Downloads {
     }
 }
 
-pub async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
+pub(super) async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
     let downloads = &call.state.downloads;
     let (source, permit) = downloads.begin().await?;
     let zxid = source.position.zxid.to_string();
@@ -248,7 +248,7 @@ pub async fn download(call: Call, what: AdminDownload) -> Outcome<Response> {
     Ok(response)
 }
 
-pub async fn changes(call: Call) -> Outcome<Response> {
+pub(super) async fn changes(call: Call) -> Outcome<Response> {
     if call.parameter("sync") == "true" {
         // Only the members of an ensemble have a membership. A standalone server is always up to date.
         if call.state.view().await?.members().is_some() {
@@ -263,7 +263,7 @@ pub async fn changes(call: Call) -> Outcome<Response> {
 }
 
 /// Returns the changes of one node that this server's log still contains.
-pub async fn node_history(call: Call) -> Outcome {
+pub(super) async fn node_history(call: Call) -> Outcome {
     let path = call.parameter("path");
     if !path::validate(&path) {
         return Err(HttpResponse::refusal(400, &format!("{path} is not a valid path.")));

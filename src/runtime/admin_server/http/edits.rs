@@ -17,7 +17,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of the session that is opened for one change.
 const SESSION_MS: u32 = 10_000;
 
-pub async fn write(call: Call) -> Outcome {
+pub(super) async fn write(call: Call) -> Outcome {
     let body = call.read_body().await?;
     let change = TreeWrite::of(call.head.method.as_str(), call.head.uri.path(), call.query(), &body).expect("the route is a tree write");
     let change = change.map_err(|why| HttpResponse::refusal(400, &why))?;
@@ -32,7 +32,7 @@ pub async fn write(call: Call) -> Outcome {
     Ok(change.answer(response.record.as_deref().map_err(|code| *code)))
 }
 
-pub async fn with_write_timeout<T>(write: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(super) async fn with_write_timeout<T>(write: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let timed_out = |_| HttpResponse::refusal(504, "The request timed out. Check whether the change was applied before you retry.");
     timeout(WRITE_TIMEOUT, write).await.map_err(timed_out)?
 }

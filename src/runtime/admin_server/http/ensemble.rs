@@ -22,13 +22,13 @@ use std::time::Duration;
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Returns the status of all servers, and the problems found.
-pub async fn status(call: Call) -> Outcome {
+pub(super) async fn status(call: Call) -> Outcome {
     let (_, found) = survey_ensemble(&call.state).await?;
     Ok(web::ensemble(&found.servers, &found.listed))
 }
 
 /// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
-pub async fn can_stop(call: Call) -> Outcome {
+pub(super) async fn can_stop(call: Call) -> Outcome {
     let (id, found) = survey_ensemble(&call.state).await?;
     let (status, text) = check_stop(&found.servers, id).map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
@@ -50,14 +50,14 @@ async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, Survey)> {
     Ok((id, found))
 }
 
-pub async fn history(call: Call) -> Outcome {
+pub(super) async fn history(call: Call) -> Outcome {
     let after_ms = call.parameter("after_ms").parse().unwrap_or(0);
     let responses = call.state.query_members(HISTORY, Box::default(), |stats| stats.points).await?;
     let charts = responses.into_iter().map(|(id, points)| (id, points.map(|points| EnsembleHistory::of(id, points, after_ms))));
     Ok(MergedResponse::of(charts.collect(), EnsembleHistory::merge).page())
 }
 
-pub async fn top(call: Call) -> Outcome {
+pub(super) async fn top(call: Call) -> Outcome {
     let responses = call.state.query_members(TOP, Box::default(), |stats| LoadReport::of(&stats)).await?;
     let mut merged = MergedResponse::of(responses, LoadReport::merge);
     let (mask, Top { prefixes, slowest, .. }) = (call.path_mask().await, &mut merged.answer.top);

@@ -34,7 +34,7 @@ const SESSION_MS: u32 = 30_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub async fn stream(call: Call) -> Outcome<Response> {
+pub(super) async fn stream(call: Call) -> Outcome<Response> {
     if !call.state.server.plan.is_feed_enabled {
         return Err(HttpResponse::refusal(404, "The change feed is disabled on this server: feed.enabled is false."));
     }

@@ -38,7 +38,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub async fn admit(state: Arc<HttpState>, connection: &Connection, right: Right, request: Request) -> Outcome<Call> {
+    pub(super) async fn admit(state: Arc<HttpState>, connection: &Connection, right: Right, request: Request) -> Outcome<Call> {
         let (mut head, body) = request.into_parts();
         let credentials = head.headers.remove(AUTHORIZATION);
         let mut call = Call { state, peer: connection.peer, ids: Vec::new(), head, body: Mutex::new(body) };
@@ -106,25 +106,25 @@ impl Call {
     }
 
     /// Returns the part of the URL path that follows `admin.command_path`.
-    pub fn command_name(&self) -> Option<&str> {
+    pub(super) fn command_name(&self) -> Option<&str> {
         self.head.uri.path().strip_prefix(&self.state.config.command_path)?.strip_prefix('/')
     }
 
-    pub fn query(&self) -> &str {
+    pub(super) fn query(&self) -> &str {
         self.head.uri.query().unwrap_or_default()
     }
 
     /// Returns a query parameter, or an empty string if it is absent.
-    pub fn parameter(&self, name: &str) -> String {
+    pub(super) fn parameter(&self, name: &str) -> String {
         web::parameter(self.query(), name)
     }
 
-    pub fn take_body(&self) -> Body {
+    pub(super) fn take_body(&self) -> Body {
         std::mem::take(&mut self.body.lock().expect("the lock is not poisoned"))
     }
 
     /// Reads a body of at most one client request's size.
-    pub async fn read_body(&self) -> Outcome<Bytes> {
+    pub(super) async fn read_body(&self) -> Outcome<Bytes> {
         match timeout(self.state.idle_timeout(), Limited::new(self.take_body(), self.state.body_bytes_max).collect()).await {
             Ok(Ok(body)) => Ok(body.to_bytes()),
             Ok(Err(_)) => Err(HttpResponse::refusal(413, "The request body exceeds client.frame_bytes_max.")),
@@ -133,12 +133,12 @@ impl Call {
     }
 
     /// Returns the operator's name, or an empty string for an anonymous caller.
-    pub fn user(&self) -> &str {
+    pub(super) fn user(&self) -> &str {
         self.ids.iter().filter_map(|id| id.id.split(':').next()).find(|name| !name.is_empty()).unwrap_or_default()
     }
 
     /// Returns a function that replaces a path unless the caller could find it by listing its ancestors.
-    pub async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
+    pub(super) async fn path_mask(&self) -> impl Fn(&mut String) + Send + use<> {
         let (state, is_operator) = (self.state.clone(), !self.ids.is_empty());
         let view = if is_operator { None } else { state.view().await.ok() };
         move |path| {
@@ -160,7 +160,7 @@ impl Call {
     }
 
     /// Writes a line to the audit log, with the route and the node that the request names.
-    pub fn audit(&self, operation: &str, details: &[(&str, &str)], is_success: bool) {
+    pub(super) fn audit(&self, operation: &str, details: &[(&str, &str)], is_success: bool) {
         let Some(audit) = &self.state.server.audit else { return };
         let (ip, route) = (self.peer.ip().to_string(), format!("{} {}", self.head.method, self.head.uri.path()));
         let znode = self.parameter("path");
@@ -173,7 +173,7 @@ impl Call {
 }
 
 /// Drains an unwanted request body for a limited time. A client that is still sending when the connection closes misses the response.
-pub async fn discard(mut body: Body) {
+pub(super) async fn discard(mut body: Body) {
     let _ = timeout(DISCARD_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 

@@ -15,14 +15,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 /// A client session over a socket pair to a shard of this server.
-pub struct InternalClient {
+pub(super) struct InternalClient {
     stream: UnixStream,
     session: ClientSession,
     bytes: Vec<u8>,
 }
 
 /// The server's response to a request.
-pub struct InternalResponse {
+pub(super) struct InternalResponse {
     pub zxid: Zxid,
     /// The response record, or ZooKeeper's error code.
     pub record: Result<Vec<u8>, Code>,
@@ -58,7 +58,7 @@ impl InternalClient {
     }
 
     /// Sends a request and waits for the response.
-    pub async fn call(&mut self, request: &Request<'_>) -> io::Result<InternalResponse> {
+    pub(super) async fn call(&mut self, request: &Request<'_>) -> io::Result<InternalResponse> {
         self.session.send(request);
         loop {
             while let Some(event) = self.session.next_event().map_err(io::Error::other)? {

@@ -36,13 +36,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The admin port or the metrics port.
 #[derive(Clone, Copy)]
-pub struct HttpListener {
+pub(super) struct HttpListener {
     pub address: SocketAddr,
     pub is_admin: bool,
 }
 
 /// An open connection. Each of its requests carries it as an extension.
-pub struct Connection {
+pub(super) struct Connection {
     pub peer: SocketAddr,
     pub listener: HttpListener,
     is_tls: AtomicBool,
@@ -52,18 +52,18 @@ pub struct Connection {
 }
 
 /// Counts a request against the listener's limit, and keeps its connection from being evicted.
-pub struct RequestPermit {
+pub(super) struct RequestPermit {
     connection: Arc<Connection>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Connection {
     /// Whether the connection's bytes cross a network unencrypted.
-    pub fn is_exposed(&self) -> bool {
+    pub(super) fn is_exposed(&self) -> bool {
         !self.is_tls.load(Ordering::Relaxed) && !self.peer.ip().is_loopback()
     }
 
-    pub async fn begin_request(self: Arc<Self>) -> RequestPermit {
+    pub(super) async fn begin_request(self: Arc<Self>) -> RequestPermit {
         let permit = self.requests.clone().acquire_owned().await.expect("the semaphore is never closed");
         *self.idle_since() = None;
         RequestPermit { connection: self, _permit: permit }

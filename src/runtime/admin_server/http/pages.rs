@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 const ROLE_WAIT: Duration = Duration::from_millis(300);
 
 /// Collects the stats that `page` needs, hides the names that the caller may not see, and renders it.
-pub async fn page(call: Call, page: Page) -> Outcome {
+pub(super) async fn page(call: Call, page: Page) -> Outcome {
     let state = call.state.clone();
     let Some((word, argument)) = page.question() else {
         return Ok(page.answer(&Default::default(), state.server.silent_ms(), &state.config.command_path));
@@ -42,26 +42,26 @@ pub async fn page(call: Call, page: Page) -> Outcome {
 }
 
 /// A server that is ready responds without the admin thread, which expensive commands may keep busy.
-pub async fn ready(call: Call) -> Outcome {
+pub(super) async fn ready(call: Call) -> Outcome {
     if call.state.server.is_ready() { Ok(HttpResponse::text(200, "ok\n")) } else { page(call, Page::Ready).await }
 }
 
-pub async fn keeper_ready(call: Call) -> HttpResponse {
+pub(super) async fn keeper_ready(call: Call) -> HttpResponse {
     let stats = tokio::time::timeout(ROLE_WAIT, call.state.stats(*b"srvr", Box::default())).await;
     keeper::readiness(call.state.server.is_ready(), stats.ok().as_ref())
 }
 
-pub async fn command(call: Call, name: &str) -> Outcome {
+pub(super) async fn command(call: Call, name: &str) -> Outcome {
     let command = Page::command(name, call.query());
     page(call, command).await
 }
 
-pub async fn unknown_command(call: Call) -> HttpResponse {
+pub(super) async fn unknown_command(call: Call) -> HttpResponse {
     HttpResponse::json(commands::unknown(call.command_name().unwrap_or_default()))
 }
 
 /// Closes a percentage of the client connections, so that those clients move to other servers.
-pub async fn shed(call: Call) -> Outcome {
+pub(super) async fn shed(call: Call) -> Outcome {
     let Some(percentage) = commands::percentage(&call.read_body().await?) else {
         let why = "the body must give the percentage of connections to close, such as {\"percentage\": 25}";
         return Err(HttpResponse { status: 400, ..HttpResponse::json(commands::failed("shed_connections", why)) });
@@ -77,11 +77,11 @@ pub async fn shed(call: Call) -> Outcome {
     Ok(HttpResponse::json(commands::shed(percentage, closed)))
 }
 
-pub async fn log_usage(_: Call) -> HttpResponse {
+pub(super) async fn log_usage(_: Call) -> HttpResponse {
     HttpResponse::text(405, "use POST to change the log level, for example POST /log?level=debug,falconer::zab=trace\n")
 }
 
-pub async fn set_log_filter(call: Call) -> Outcome {
+pub(super) async fn set_log_filter(call: Call) -> Outcome {
     let filter = call.parameter("level");
     logging::change(&filter).map_err(|error| HttpResponse::text(400, error + "\n"))?;
     call.audit("setLogFilter", &[("filter", &filter)], true);

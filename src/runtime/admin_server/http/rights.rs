@@ -28,7 +28,7 @@ use tokio::time::sleep;
 const TOKEN_FILE: &str = "token";
 
 /// Verifies operator credentials and throttles failed logins.
-pub struct OperatorAuth {
+pub(super) struct OperatorAuth {
     auth: AuthConfig,
     /// Set once the token file is written.
     token: OnceLock<AdminToken>,
@@ -43,12 +43,12 @@ const TOKEN_USER: &str = "token";
 struct AdminToken(String);
 
 impl OperatorAuth {
-    pub fn new(config: &Config) -> OperatorAuth {
+    pub(super) fn new(config: &Config) -> OperatorAuth {
         OperatorAuth::of(auth_config(config), None)
     }
 
     /// Writes a new token to the data directory, and accepts it from now on.
-    pub fn issue_token(&self, data_dir: &Path) {
+    pub(super) fn issue_token(&self, data_dir: &Path) {
         let path = data_dir.join(TOKEN_FILE);
         match write_token(&path) {
             Ok(token) => drop(self.token.set(token)),
@@ -60,12 +60,12 @@ impl OperatorAuth {
         OperatorAuth { auth, token: token.map_or_else(OnceLock::new, OnceLock::from), throttle: Mutex::default(), start: Instant::now() }
     }
 
-    pub fn auth(&self) -> &AuthConfig {
+    pub(super) fn auth(&self) -> &AuthConfig {
         &self.auth
     }
 
     /// Verifies the value of an `Authorization` header, and returns the operator's identities. `root` is the stored ACL of `/`.
-    pub async fn log_in(&self, header: &str, address: IpAddr, root: &[Acl]) -> Option<Vec<AuthId>> {
+    pub(super) async fn log_in(&self, header: &str, address: IpAddr, root: &[Acl]) -> Option<Vec<AuthId>> {
         while let Some(wait) = self.must_wait(address) {
             sleep(wait).await;
         }

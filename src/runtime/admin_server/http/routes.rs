@@ -128,7 +128,7 @@ impl Route {
 }
 
 /// Builds the router of the admin port, or of the metrics port, which serves only probes and metrics.
-pub fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
+pub(super) fn router(state: &Arc<HttpState>, is_admin: bool) -> Router {
     let build = |base: &str, routes: Vec<Route>| {
         let router = routes.into_iter().fold(Router::new().without_v07_checks(), |router, route| {
             let (path, methods, state) = (format!("{base}{}", route.path), route.methods, state.clone());

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 const SYNC_SESSION_MS: u32 = 10_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-pub async fn list(call: Call) -> Outcome {
+pub(super) async fn list(call: Call) -> Outcome {
     let before = call.state.view().await.ok();
     let responses = call.state.query_members(SESSIONS, Box::default(), |stats| MemberSessions::of(&stats)).await?;
     let (views, mask) = (before.zip(call.state.view().await.ok()), call.path_mask().await);
@@ -33,7 +33,7 @@ pub async fn list(call: Call) -> Outcome {
     .await
 }
 
-pub async fn end(call: Call) -> Outcome {
+pub(super) async fn end(call: Call) -> Outcome {
     let parsed = call.parameter("id").strip_prefix("0x").and_then(|hex| u64::from_str_radix(hex, 16).ok());
     let session = parsed.ok_or_else(|| HttpResponse::refusal(400, "The parameter id must be a session id in hex, such as id=0x1f."))?;
     let id = format!("0x{session:x}");

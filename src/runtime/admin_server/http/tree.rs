@@ -13,11 +13,11 @@ use falconer_core::tree::{NodeRef, TreeView, path};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-pub async fn identity(call: Call) -> HttpResponse {
+pub(super) async fn identity(call: Call) -> HttpResponse {
     HttpResponse::json(json!({ "user": call.user() }).to_string())
 }
 
-pub async fn node(call: Call) -> Outcome {
+pub(super) async fn node(call: Call) -> Outcome {
     let path = call.parameter("path");
     let mut node = look_up(&call, "getData", &TreeLookup::Node { path: path.clone() }).await?;
     // The client protocol does not tell containers and TTL nodes from persistent ones.
@@ -28,7 +28,7 @@ pub async fn node(call: Call) -> Outcome {
     Ok(HttpResponse::json(node.to_string()))
 }
 
-pub async fn children(call: Call) -> Outcome {
+pub(super) async fn children(call: Call) -> Outcome {
     Ok(HttpResponse::json(look_up(&call, "getChildren", &web::children_lookup(call.query())).await?.to_string()))
 }
 
@@ -51,7 +51,7 @@ fn audit_denial<T>(call: &Call, operation: &str, outcome: Outcome<T>) -> Outcome
     outcome
 }
 
-pub async fn search(call: Call) -> Outcome {
+pub(super) async fn search(call: Call) -> Outcome {
     let (path, text, limit) = (call.parameter("path"), call.parameter("text"), web::search_limit(call.query()));
     if text.is_empty() {
         return Err(HttpResponse::refusal(400, "The parameter text is required: the part of a node name to search for."));
@@ -63,7 +63,7 @@ pub async fn search(call: Call) -> Outcome {
     .await
 }
 
-pub async fn size(call: Call) -> Outcome {
+pub(super) async fn size(call: Call) -> Outcome {
     let path = call.parameter("path");
     let size = traverse(&call, move |view, may_read| match view.find(&path) {
         Some(node) if may_read(node) => Ok(json!({ "nodes_below": node.descendants(), "bytes_below": node.bytes_below() })),

@@ -19,36 +19,36 @@ pub(super) struct Element {
 }
 
 impl Element {
-    pub fn new(name: &str, place: ConfigLocation) -> Element {
+    pub(super) fn new(name: &str, place: ConfigLocation) -> Element {
         Element { name: name.into(), attributes: BTreeMap::new(), text: String::new(), children: Vec::new(), place }
     }
 
-    pub fn has(&self, attribute: &str) -> bool {
+    pub(super) fn has(&self, attribute: &str) -> bool {
         self.attributes.contains_key(attribute)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.text.is_empty() && self.children.is_empty()
     }
 
-    pub fn child_mut(&mut self, name: &str) -> Option<&mut Element> {
+    pub(super) fn child_mut(&mut self, name: &str) -> Option<&mut Element> {
         self.children.iter_mut().find(|child| child.name == name)
     }
 
     /// Removes and returns the first element at a dotted path.
-    pub fn take(&mut self, path: &str) -> Option<Element> {
+    pub(super) fn take(&mut self, path: &str) -> Option<Element> {
         match path.split_once('.') {
             Some((name, rest)) => self.child_mut(name)?.take(rest),
             None => Some(self.children.remove(self.children.iter().position(|child| child.name == path)?)),
         }
     }
 
-    pub fn take_all(&mut self, path: &str) -> Vec<Element> {
+    pub(super) fn take_all(&mut self, path: &str) -> Vec<Element> {
         std::iter::from_fn(|| self.take(path)).collect()
     }
 
     /// Returns the descendants without children, each with its dotted path.
-    pub fn leaves(&self) -> Vec<(String, &Element)> {
+    pub(super) fn leaves(&self) -> Vec<(String, &Element)> {
         let mut leaves = Vec::new();
         for child in &self.children {
             leaves.extend(child.children.is_empty().then(|| (child.name.clone(), child)));
@@ -58,7 +58,7 @@ impl Element {
     }
 
     /// Applies an element of a later file. Its n-th child of a kind merges with the n-th of that kind here, replaces it or removes it.
-    pub fn merge(&mut self, later: Element) -> Result<(), ConfigError> {
+    pub(super) fn merge(&mut self, later: Element) -> Result<(), ConfigError> {
         if !later.text.is_empty() || SOURCES.iter().any(|source| later.has(source)) {
             self.attributes.retain(|name, _| !SOURCES.contains(&name.as_str()));
         }
@@ -92,7 +92,7 @@ impl Element {
     }
 
     /// Parses the text as ClickHouse parses a boolean.
-    pub fn as_bool(&self) -> Result<bool, ConfigError> {
+    pub(super) fn as_bool(&self) -> Result<bool, ConfigError> {
         match self.text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" => Ok(true),
             "false" | "no" | "off" => Ok(false),
@@ -100,12 +100,12 @@ impl Element {
         }
     }
 
-    pub fn bad_value(&self, allowed: &str) -> ConfigError {
+    pub(super) fn bad_value(&self, allowed: &str) -> ConfigError {
         ConfigError::BadValue { place: self.place.clone(), key: self.name.clone(), value: self.text.clone(), allowed: allowed.into() }
     }
 
     /// Returns an error in which `predicate` follows this element's name.
-    pub fn refusal(&self, predicate: &str) -> ConfigError {
+    pub(super) fn refusal(&self, predicate: &str) -> ConfigError {
         ConfigError::Refused { place: self.place.clone(), what: format!("{} {predicate}", self.name) }
     }
 }

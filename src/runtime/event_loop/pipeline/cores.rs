@@ -28,7 +28,7 @@ pub(super) struct ResponseLane {
 }
 
 impl ResponseLane {
-    pub fn new(ring: SlotProducer<FromSequencer>) -> ResponseLane {
+    pub(super) fn new(ring: SlotProducer<FromSequencer>) -> ResponseLane {
         ResponseLane { ring, has_unpublished: false }
     }
 }

@@ -40,7 +40,7 @@ const RETRY_MS: u64 = 1;
 const WORKER_WRITE_BYTES_MIN: usize = 16 << 10;
 
 /// The pipeline's ends of the rings to and from each core, and its handles to other threads.
-pub struct PipelineChannels {
+pub(crate) struct PipelineChannels {
     pub server: Arc<ServerShared>,
     pub commits: CommitProducer<CommittedBatch>,
     pub submits: Vec<ByteConsumer>,
@@ -56,7 +56,7 @@ pub struct PipelineChannels {
 }
 
 /// Feeds the pipeline state machine and carries out its effects.
-pub struct PipelineDriver {
+pub(crate) struct PipelineDriver {
     server: Arc<ServerShared>,
     pipeline: pipeline::Pipeline,
     commits: CommitProducer<CommittedBatch>,
@@ -124,7 +124,7 @@ impl PipelineInputs for PendingInputs<'_> {
 
 impl PipelineDriver {
     /// `identity` is (boot, server id), as in the sequencer's configuration. `alone` is true for a standalone server.
-    pub fn new(ends: PipelineChannels, pipeline: pipeline::Pipeline, identity: (u32, u16), alone: bool) -> PipelineDriver {
+    pub(crate) fn new(ends: PipelineChannels, pipeline: pipeline::Pipeline, identity: (u32, u16), alone: bool) -> PipelineDriver {
         let PipelineChannels {
             server,
             commits,
@@ -165,7 +165,7 @@ impl PipelineDriver {
     // ---- the two halves of a loop iteration
 
     /// Handles completed log writes and publishes what they commit. Runs first in an iteration.
-    pub fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn complete_writes(&mut self, ring: &mut IoRing, now: ClockReading) {
         while let Some(written) = ring.next_written() {
             let result = if written.errno == 0 { Ok(()) } else { Err(Errno(written.errno)) };
             self.on_written(LogWriteId(written.op), result, now);
@@ -175,7 +175,7 @@ impl PipelineDriver {
     }
 
     /// Orders the submitted requests and starts the next log write. Runs after this core has read its clients' requests.
-    pub fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
+    pub(crate) fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
         self.reclaim();
         self.pipeline.set_reserve_in_use(self.disk.is_reserve_in_use());
         self.pipeline.run_iteration(&mut PendingInputs { peers: self.peers.as_mut(), submits: &mut self.submits }, now);
@@ -249,7 +249,7 @@ impl PipelineDriver {
     }
 
     /// Handles the completion of an operation on a peer link.
-    pub fn link_event(&mut self, event: IoEvent) {
+    pub(crate) fn link_event(&mut self, event: IoEvent) {
         self.peers().handle(event);
     }
 
@@ -298,13 +298,13 @@ impl PipelineDriver {
     // ---- control messages and sleeping
 
     /// Returns each session's id and expiry time in wall-clock ms.
-    pub fn session_expiries(&self, now: ClockReading) -> Vec<(i64, i64)> {
+    pub(crate) fn session_expiries(&self, now: ClockReading) -> Vec<(i64, i64)> {
         let wall = |at_ms: u64| now.wall_ms + at_ms as i64 - now.ms as i64;
         self.pipeline.sequencer().session_expiries().map(|(session, at_ms)| (session, wall(at_ms))).collect()
     }
 
     /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use, queue sizes and peers.
-    pub fn report_times(&self, report: &mut CoreReport) {
+    pub(crate) fn report_times(&self, report: &mut CoreReport) {
         report.log = Log { sessions_expired: self.pipeline.sequencer().sessions_expired(), ..self.pipeline.timeline().log().clone() };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
@@ -316,7 +316,7 @@ impl PipelineDriver {
     }
 
     /// Handles a control message.
-    pub fn on_message(&mut self, ring: &mut IoRing, message: PipelineMessage, now: ClockReading) {
+    pub(crate) fn on_message(&mut self, ring: &mut IoRing, message: PipelineMessage, now: ClockReading) {
         match message {
             PipelineMessage::Begin => self.pipeline.begin(now),
             PipelineMessage::Done(done) => self.pipeline.on_task_done(done, now),
@@ -354,13 +354,13 @@ impl PipelineDriver {
     }
 
     /// Returns true if there are requests or peer events that the pipeline can process now.
-    pub fn has_pending(&self) -> bool {
+    pub(crate) fn has_pending(&self) -> bool {
         let has_requests = || self.pipeline.admits() && self.submits.iter().any(ByteConsumer::has_pending);
         !self.pipeline.is_busy() && (self.peers.as_ref().is_some_and(PeerLinkDriver::has_pending) || has_requests())
     }
 
     /// Returns how long this core may sleep, in ms.
-    pub fn idle_ms(&self, now: ClockReading) -> u64 {
+    pub(crate) fn idle_ms(&self, now: ClockReading) -> u64 {
         if self.pipeline.next_shard_message().is_some() || self.pipeline.sequencer().has_more() {
             return RETRY_MS;
         }
@@ -371,12 +371,12 @@ impl PipelineDriver {
     }
 
     /// Returns the time until the batch that waits for more writes is due.
-    pub fn commit_window_left(&self, now: ClockReading) -> Option<Duration> {
+    pub(crate) fn commit_window_left(&self, now: ClockReading) -> Option<Duration> {
         self.pipeline.commit_window_end_us().map(|end_us| Duration::from_micros(end_us.saturating_sub(now.us)))
     }
 
     /// During shutdown, notifies the main thread once all work has drained.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         if self.is_stopping && !self.drained && self.pipeline.is_settled() {
             self.drained = true;
             // The main thread may have timed out.

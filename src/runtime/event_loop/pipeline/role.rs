@@ -148,7 +148,7 @@ impl PipelineDriver {
     }
 
     /// Returns the replication status, or `None` for a standalone server.
-    pub fn replication(&self, now: ClockReading) -> Option<ReplicationStats> {
+    pub(crate) fn replication(&self, now: ClockReading) -> Option<ReplicationStats> {
         if self.standalone {
             return None;
         }

@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 const GRACE: Duration = Duration::from_millis(200);
 
 /// Unlinks `path` and returns the truncating thread, if one was started. The caller need not join it.
-pub fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
+pub(super) fn remove(path: &Path) -> io::Result<Option<thread::JoinHandle<io::Result<()>>>> {
     // A change file must free its space at once, and syncing it would write data that is about to be discarded.
     let is_gradual = !path.file_name().is_some_and(|name| is_change_file(&name.to_string_lossy()));
     let file = is_gradual.then(|| private_options().open(path).ok()).flatten();

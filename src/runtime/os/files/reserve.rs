@@ -34,7 +34,7 @@ struct ReserveState {
 
 impl DiskReserve {
     /// Sets `bytes` aside in `dir`, or as much as fits. An incomplete reserve counts as in use.
-    pub fn new(dir: &Path, bytes: u64) -> DiskReserve {
+    pub(super) fn new(dir: &Path, bytes: u64) -> DiskReserve {
         let piece_bytes = (bytes / PIECES as u64).max(1);
         let reserve = DiskReserve { dir: dir.into(), piece_bytes, state: Mutex::default(), is_in_use: AtomicBool::new(false) };
         // One piece's worth stays free for the log.
@@ -45,22 +45,22 @@ impl DiskReserve {
         reserve
     }
 
-    pub fn is_in_use(&self) -> bool {
+    pub(super) fn is_in_use(&self) -> bool {
         self.is_in_use.load(Ordering::Relaxed)
     }
 
     /// Frees space for a write of the log or the superblock.
-    pub fn release_for_log(&self) {
+    pub(super) fn release_for_log(&self) {
         self.release(0);
     }
 
     /// Frees space for a snapshot. Half of the reserve stays for the log.
-    pub fn release_for_snapshot(&self) {
+    pub(super) fn release_for_snapshot(&self) {
         self.release(PIECES / 2);
     }
 
     /// Completes the reserve if the disk has that much space and as much again as the whole reserve.
-    pub fn refill(&self) {
+    pub(super) fn refill(&self) {
         if !self.is_in_use() {
             return;
         }

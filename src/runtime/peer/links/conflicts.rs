@@ -18,16 +18,16 @@ pub(crate) struct IdConflicts {
 }
 
 impl IdConflicts {
-    pub fn on_verdict(&mut self, peer: u16, verdict: IdVerdict) {
+    pub(super) fn on_verdict(&mut self, peer: u16, verdict: IdVerdict) {
         self.standby.on_verdict(peer, verdict, self.now_ms);
     }
 
-    pub fn on_notice(&mut self, address: IpAddr) {
+    pub(super) fn on_notice(&mut self, address: IpAddr) {
         self.own_rival = Some((address, self.now_ms));
     }
 
     /// `received` yields each open link's peer with the time at which bytes last arrived from it.
-    pub fn tick(&mut self, own: u16, is_serving: bool, received: impl ExactSizeIterator<Item = (u16, u64)>, now_ms: u64) {
+    pub(super) fn tick(&mut self, own: u16, is_serving: bool, received: impl ExactSizeIterator<Item = (u16, u64)>, now_ms: u64) {
         self.now_ms = now_ms;
         self.standby.review(received.len(), is_serving, now_ms);
         self.holders.tick(now_ms, received);
@@ -40,7 +40,7 @@ impl IdConflicts {
         }
     }
 
-    pub fn describe(&self, own: u16) -> Option<String> {
+    pub(super) fn describe(&self, own: u16) -> Option<String> {
         if self.standby.is_active() {
             return Some(format!(
                 "duplicate server id {own}: another process with this id is a member, so this one stands by until that one has been gone \

@@ -19,7 +19,7 @@ const GOOD_AFTER: Duration = Duration::from_secs(1);
 
 /// An event for a dialler thread.
 #[derive(PartialEq, Eq, Debug)]
-pub enum DiallerEvent {
+pub(super) enum DiallerEvent {
     /// A link is in use.
     Linked,
     /// The link has closed.
@@ -29,7 +29,7 @@ pub enum DiallerEvent {
 }
 
 /// Starts the thread, which exits when the returned sender is dropped. If `linked`, it first waits for the existing link to close.
-pub fn spawn(shared: Arc<ConnectorState>, peer: PeerAddress, linked: bool) -> io::Result<Sender<DiallerEvent>> {
+pub(super) fn spawn(shared: Arc<ConnectorState>, peer: PeerAddress, linked: bool) -> io::Result<Sender<DiallerEvent>> {
     let (sender, words) = channel();
     thread::Builder::new().name(format!("dial-{}", peer.server)).spawn(move || {
         if !linked || is_lost(&words) {

@@ -25,7 +25,7 @@ pub enum LinkFailure {
     Id(IdVerdict),
 }
 
-pub fn io(error: io::Error) -> LinkFailure {
+pub(super) fn io(error: io::Error) -> LinkFailure {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => LinkFailure::Late,
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof => LinkFailure::Closed,
@@ -35,13 +35,13 @@ pub fn io(error: io::Error) -> LinkFailure {
 }
 
 /// A socket with a fixed deadline, which a slow sender cannot extend.
-pub struct DeadlineSocket<'a> {
+pub(super) struct DeadlineSocket<'a> {
     stream: &'a TcpStream,
     deadline: Instant,
 }
 
 impl<'a> DeadlineSocket<'a> {
-    pub fn new(stream: &'a TcpStream, timeout: Duration) -> Result<DeadlineSocket<'a>, LinkFailure> {
+    pub(super) fn new(stream: &'a TcpStream, timeout: Duration) -> Result<DeadlineSocket<'a>, LinkFailure> {
         stream.set_nodelay(true).map_err(io)?;
         Ok(DeadlineSocket { stream, deadline: Instant::now() + timeout })
     }
@@ -71,7 +71,7 @@ impl Write for DeadlineSocket<'_> {
 }
 
 /// Runs `handshake` with one of `peers`, inside `channel` if given. `first` is the handshake's initial output.
-pub fn run_handshake<'a>(
+pub(super) fn run_handshake<'a>(
     mut socket: DeadlineSocket<'_>,
     credentials: &PeerCredentials,
     channel: Option<&mut PeerTlsSession>,
@@ -120,7 +120,7 @@ fn exchange_messages(
 }
 
 /// Returns 32 cryptographically random bytes.
-pub fn nonce() -> [u8; 32] {
+pub(super) fn nonce() -> [u8; 32] {
     let mut nonce = [0; 32];
     getrandom::fill(&mut nonce).expect("getrandom succeeds");
     nonce

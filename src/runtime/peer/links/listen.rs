@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{io, thread};
 
-pub const BACKLOG: u32 = 128;
+pub(super) const BACKLOG: u32 = 128;
 /// Enough for certificate verification and logging. Untouched pages cost no memory.
 const STACK_BYTES: usize = 1 << 20;
 /// Pause after running out of file descriptors or threads.
@@ -58,7 +58,7 @@ impl PendingHandshakes {
 }
 
 /// Starts the thread, which exits when the listener is interrupted.
-pub fn spawn(shared: Arc<ConnectorState>, listener: Arc<TcpListenSocket>) -> io::Result<thread::JoinHandle<()>> {
+pub(super) fn spawn(shared: Arc<ConnectorState>, listener: Arc<TcpListenSocket>) -> io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name("peers".into()).spawn(move || listen(&shared, &listener))
 }
 

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 type LogWriteJob = (u64, WriteTarget, LogWriteBuffer);
 
 /// Handle to the log writer thread. The thread starts with the first write, because only the pipeline core writes.
-pub struct LogWriterThread {
+pub(super) struct LogWriterThread {
     thread: Option<(mpsc::Sender<LogWriteJob>, JoinHandle<()>)>,
     completions: mpsc::Sender<WriteCompletion>,
     written: mpsc::Receiver<WriteCompletion>,
@@ -23,12 +23,12 @@ pub struct LogWriterThread {
 
 impl LogWriterThread {
     /// `waker` is signalled after each write.
-    pub fn new(waker: Arc<Waker>) -> LogWriterThread {
+    pub(super) fn new(waker: Arc<Waker>) -> LogWriterThread {
         let (ends, written) = mpsc::channel();
         LogWriterThread { thread: None, completions: ends, written, waker }
     }
 
-    pub fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
+    pub(super) fn write(&mut self, op: u64, target: WriteTarget, frame: LogWriteBuffer) {
         if self.thread.is_none() {
             match self.start() {
                 Ok(thread) => self.thread = Some(thread),
@@ -44,7 +44,7 @@ impl LogWriterThread {
         jobs.send((op, target, frame)).expect("the thread outlives its job sender");
     }
 
-    pub fn next_written(&mut self) -> Option<WriteCompletion> {
+    pub(super) fn next_written(&mut self) -> Option<WriteCompletion> {
         self.written.try_recv().ok()
     }
 

@@ -18,7 +18,7 @@ const OFFERED_MIN: u16 = 16;
 const PAGE_BYTES_MAX: usize = 64 << 10;
 
 /// A registered buffer ring and its buffers.
-pub struct ProvidedBuffers {
+pub(super) struct ProvidedBuffers {
     /// The ring shared with the kernel: `count` entries of 16 bytes, the tail inside the first.
     entries: NonNull<BufRingEntry>,
     /// `count` contiguous buffers.
@@ -36,7 +36,7 @@ pub struct ProvidedBuffers {
 
 impl ProvidedBuffers {
     /// Registers `count` buffers (a power of two up to 32768) of `buffer_bytes` each as `group` of `uring`.
-    pub fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<ProvidedBuffers> {
+    pub(super) fn register(uring: &IoUring, group: u16, count: u16, buffer_bytes: u32) -> io::Result<ProvidedBuffers> {
         assert!(count.is_power_of_two() && count <= 1 << 15, "a buffer ring has 2^n entries");
         let mut entries = AlignedBuf::with_capacity(usize::from(count) * size_of::<BufRingEntry>() + PAGE_BYTES_MAX);
         let padding = entries.as_ptr().addr().wrapping_neg() % PAGE_BYTES_MAX;
@@ -69,32 +69,32 @@ impl ProvidedBuffers {
     }
 
     /// Records that a receive failed for lack of a buffer.
-    pub fn ran_out(&mut self) {
+    pub(super) fn ran_out(&mut self) {
         self.ran_out = true;
     }
 
     /// Records that the kernel has filled `buffer` with `len` bytes.
-    pub fn filled(&mut self, buffer: u16, len: u32) -> ReceivedBuffer {
+    pub(super) fn filled(&mut self, buffer: u16, len: u32) -> ReceivedBuffer {
         assert!(buffer < self.count && len <= self.buffer_bytes, "the kernel returned an invalid buffer id or length");
         self.lent += 1;
         ReceivedBuffer { buffer, len }
     }
 
-    pub fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
+    pub(super) fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
         // SAFETY: the range is inside `data`; the kernel is done with this buffer and does not get it back until `ReceivedBuffer` is consumed.
         unsafe { std::slice::from_raw_parts(self.data.as_ptr().add(start), data.len as usize) }
     }
 
     /// Returns the bytes mutably, for in-place decryption.
-    pub fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
+    pub(super) fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
         let start = usize::from(data.buffer) * self.buffer_bytes as usize;
         // SAFETY: as above, and there is one `ReceivedBuffer` for each buffer, which is borrowed as long as the bytes are.
         unsafe { std::slice::from_raw_parts_mut(self.data.as_ptr().add(start), data.len as usize) }
     }
 
     /// Queues the buffer for the kernel; `publish` hands over all that are queued.
-    pub fn recycle(&mut self, data: ReceivedBuffer) {
+    pub(super) fn recycle(&mut self, data: ReceivedBuffer) {
         let address = self.data.addr().get() + usize::from(data.buffer) * self.buffer_bytes as usize;
         let at = usize::from(self.tail & (self.count - 1));
         // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail
@@ -108,7 +108,7 @@ impl ProvidedBuffers {
     }
 
     /// Makes the returned buffers visible to the kernel.
-    pub fn publish(&mut self) {
+    pub(super) fn publish(&mut self) {
         if std::mem::take(&mut self.ran_out) {
             self.offer(self.offered);
         }
@@ -120,12 +120,12 @@ impl ProvidedBuffers {
 
     /// Returns the number of filled buffers not yet returned.
     #[cfg(test)]
-    pub fn lent(&self) -> u16 {
+    pub(super) fn lent(&self) -> u16 {
         self.lent
     }
 
     /// Leaks the memory, because the kernel may still write to it.
-    pub fn leak(&mut self) {
+    pub(super) fn leak(&mut self) {
         std::mem::forget(self.memory.take());
     }
 }

@@ -18,11 +18,11 @@ pub(super) struct RegisteredSockets {
 }
 
 impl RegisteredSockets {
-    pub fn contains(&self, token: SocketToken) -> bool {
+    pub(super) fn contains(&self, token: SocketToken) -> bool {
         self.generations.get(token.slot as usize) == Some(&Some(token.generation))
     }
 
-    pub fn insert(&mut self, uring: &IoUring, socket: RawFd, token: SocketToken) {
+    pub(super) fn insert(&mut self, uring: &IoUring, socket: RawFd, token: SocketToken) {
         if token.slot >= SLOTS || self.contains(token) || !*self.has_table.get_or_insert_with(|| create_table(uring)) {
             return;
         }
@@ -34,7 +34,7 @@ impl RegisteredSockets {
         self.generations[slot] = matches!(updated, Ok(1)).then_some(token.generation);
     }
 
-    pub fn remove(&mut self, uring: &IoUring, token: SocketToken) {
+    pub(super) fn remove(&mut self, uring: &IoUring, token: SocketToken) {
         if self.contains(token) {
             self.generations[token.slot as usize] = None;
             // After a failure, the socket stays open until its slot is registered again. It has been shut down.

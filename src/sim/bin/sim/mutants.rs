@@ -17,7 +17,7 @@ fn first_seed(name: &str, round: u64) -> u64 {
     known.map_or(round * SEEDS_APART, |(_, seed)| *seed)
 }
 
-pub fn activate(name: Option<&str>) {
+pub(crate) fn activate(name: Option<&str>) {
     let known = name.map(|name| match MUTANTS.iter().find(|(known, _)| *known == name) {
         Some((known, _)) => *known,
         None => fail(&format!("unknown mutant {name}")),
@@ -33,7 +33,7 @@ struct MutantDetection {
 }
 
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
-pub fn hunt(args: &SimArgs, seconds: f64) -> ! {
+pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
     for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
         if let Some(file) = detecting_plan(name).filter(|_| args.repeats == 1 && args.collect.is_none()) {

@@ -20,7 +20,7 @@ struct PlanShrinker<'a> {
 }
 
 /// Returns the shortest plan found that violates the same invariant as the report `what`.
-pub fn shrink(args: &SimArgs, plan: SimPlan, what: &str) -> SimPlan {
+pub(crate) fn shrink(args: &SimArgs, plan: SimPlan, what: &str) -> SimPlan {
     let file = std::env::temp_dir().join(format!("falconer-sim-{}.toml", std::process::id()));
     let promise = what.split(':').next().unwrap_or_default();
     let mut shrink = PlanShrinker { args, promise, best: plan, file, until: Instant::now() + SHRINK_FOR };

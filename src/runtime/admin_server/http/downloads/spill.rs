@@ -21,11 +21,11 @@ pub(super) struct SpillFile {
 
 impl SpillFile {
     /// Creates a queue that leaves `free_bytes_min` of the file system free.
-    pub fn create(dir: &Path, free_bytes_min: u64) -> io::Result<SpillFile> {
+    pub(super) fn create(dir: &Path, free_bytes_min: u64) -> io::Result<SpillFile> {
         Ok(SpillFile { file: tempfile::tempfile_in(dir)?, dir: dir.into(), free_bytes_min, read: 0, written: 0 })
     }
 
-    pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         let (free_bytes, _) = sys::room(&self.dir)?;
         if free_bytes.saturating_sub(bytes.len() as u64) < self.free_bytes_min {
             return Err(io::ErrorKind::StorageFull.into());
@@ -40,7 +40,7 @@ impl SpillFile {
         Ok(())
     }
 
-    pub fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn pop(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut chunk = vec![0; (self.written - self.read).min(CHUNK_BYTES as u64) as usize];
         self.file.read_exact_at(&mut chunk, self.read)?;
         self.read += chunk.len() as u64;
