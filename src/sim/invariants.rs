@@ -335,6 +335,8 @@ impl InvariantChecker {
                 let promised = self.seen(server).promised;
                 assert!(promised >= *epoch, "D2: server {server} announces epoch {epoch}, but has promised only {promised}");
             }
+            // A candidate that has lost the epoch now offers to relay it.
+            PeerMessage::Feeds { epoch, on: true } => _ = self.calls.remove(&(server, to, *epoch)),
             PeerMessage::AckEpoch { epoch, granted: true, member, table, .. } => {
                 assert!(!member || !self.non_members.contains(&server), "A4: server {server} votes with a disk that is not admitted");
                 self.votes(server, to, *epoch, table);
