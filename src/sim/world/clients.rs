@@ -231,9 +231,10 @@ impl World {
             let Some(process) = self.machines[&link.server].process.as_ref().filter(|p| p.incarnation == link.incarnation) else {
                 continue;
             };
-            let (name, applied) = (slot.client.link(), process.shards[link.shard].replica.applied());
-            if let Some(name) = name {
-                self.checker.caught_up(name, applied);
+            // The run may end while the shard is still matching the changes of a large transaction.
+            let shard = &process.shards[link.shard].replica;
+            if let Some(name) = slot.client.link().filter(|_| !shard.has_more()) {
+                self.checker.caught_up(name, shard.applied());
             }
         }
     }
