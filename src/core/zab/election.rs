@@ -102,7 +102,7 @@ impl ZabRole {
         if let Some(leader) = self.leader() {
             return leader.invite(cx, peer);
         }
-        cx.watermarks.notify_if_behind(&mut cx.outbox, peer, last.zxid);
+        cx.notify_if_behind(peer, last.zxid);
         let granted = self.would_vote(cx, peer, last, members) && self.yields_to(cx, peer, last);
         if !granted {
             self.on_pre_vote_denied(cx, peer, last.zxid);
@@ -140,7 +140,7 @@ impl ZabRole {
 
     pub(super) fn on_pre_vote_response(&mut self, cx: &mut ZabContext, peer: u16, round: u64, response: PreVoteResponse) {
         if response.member {
-            cx.watermarks.notify_if_behind(&mut cx.outbox, peer, response.last.zxid);
+            cx.notify_if_behind(peer, response.last.zxid);
         }
         cx.timeouts.on_pre_vote_reply(peer, round, cx.now_ms);
         let next = match self {

@@ -154,13 +154,6 @@ impl AckWatermarks {
         }
     }
 
-    /// Sends `peer` its watermark if its log, which ends at `last`, is below it. The peer knows whether the watermark is that of its disk.
-    pub(super) fn notify_if_behind(&self, outbox: &mut Outbox, peer: u16, last: Zxid) {
-        if let Some(seen) = self.missed(peer, last) {
-            outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
-        }
-    }
-
     /// Checks the disk that `vote` comes from. Notifies a rolled-back or retired disk, unless the record that retires it may not be
     /// committed.
     pub(super) fn check_disk(&self, outbox: &mut Outbox, peer: u16, vote: &EpochVote) -> DiskState {
@@ -218,6 +211,14 @@ impl ZabContext {
             self.on_admitted();
         } else if self.disk.is_member() && self.watermarks.last_proposed(self.me()).is_none() && !mutant!(RetiredDiskVotes) {
             self.retire(admission.zxid);
+        }
+    }
+
+    /// Sends `peer` its watermark if its log, which ends at `last`, is below it. The peer knows whether the watermark is that of its disk.
+    /// A disk that is not admitted sends none: it follows any server that claims to lead, and must not make a member discard its data.
+    pub(super) fn notify_if_behind(&mut self, peer: u16, last: Zxid) {
+        if let Some(seen) = self.watermarks.missed(peer, last).filter(|_| self.disk.is_member()) {
+            self.outbox.send(peer, &PeerMessage::Seen { disks: vec![seen] });
         }
     }
 
