@@ -204,6 +204,7 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("FeedResumesOneEarly", 37),
     ("FeedIgnoresLaterAcls", 87),
     ("FeedSkipsToLive", 37),
+    ("FeedSplitsGroups", 37),
     ("UpgradeGoesUnnoticed", 5),
     ("ScrubsNothing", 38),
     ("SnapshotsUnverified", 38),

@@ -11,6 +11,12 @@ import wire
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 
 
+@pytest.fixture
+def server(make_server):
+    """Other tests can grow the shared server's tree beyond the size at which a first consumer may start in the past."""
+    return make_server().start()
+
+
 def command(address, *words):
     return [servers.BINARY, "watch", "--server", address, *map(str, words)]
 
