@@ -47,7 +47,8 @@ impl FrameMac {
         let mut gathered_bytes = 0;
         for part in parts {
             let taken = part.len().min(GROUP_BYTES - group.len());
-            group.extend_from_slice(&part[..taken]);
+            // glibc copies more with `rep movsb`, which is very slow on AMD CPUs if both sides have almost the same page offset.
+            part[..taken].chunks(2048).for_each(|chunk| group.extend_from_slice(chunk));
             gathered_bytes += taken;
         }
         if group.len() < GROUP_BYTES {

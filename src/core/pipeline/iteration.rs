@@ -272,11 +272,9 @@ impl Pipeline {
     }
 
     fn take_peer_events(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
-        for taken in 0.. {
-            let Some(event) = inputs.next_news() else { return };
-            if taken % REQUESTS_PER_PREFETCH == 0 {
-                self.prefetch_forwarded(inputs);
-            }
+        let mut prefetched = 0;
+        while let Some(event) = inputs.next_news() {
+            prefetched = if prefetched > 1 { prefetched - 1 } else { self.prefetch_forwarded(inputs) };
             self.maintained_ms = None;
             match event {
                 PeerEvent::Up { peer, version } => {
@@ -300,16 +298,22 @@ impl Pipeline {
         }
     }
 
-    /// Prefetches the nodes of the next writes that followers have forwarded.
-    fn prefetch_forwarded(&self, inputs: &impl PipelineInputs) {
-        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return };
+    /// Prefetches the nodes of the next writes that followers have forwarded. Returns how many events that covers.
+    fn prefetch_forwarded(&self, inputs: &impl PipelineInputs) -> usize {
+        let Some(mut prefetch) = self.tree.view().prefetch().filter(|_| self.sequencer.proposes()) else { return REQUESTS_PER_PREFETCH };
+        let (mut messages, mut operations) = (0, 0);
         inputs.peek_messages(REQUESTS_PER_PREFETCH, |fields| {
+            if operations >= OPERATIONS_PER_PREFETCH {
+                return;
+            }
+            messages += 1;
             if let Ok(PeerMessage::Forward { submit, .. }) = PeerMessage::decode(fields)
                 && let Some(submit) = SubmitRequest::unvalidated(submit)
             {
-                prefetch.add_write(submit.opcode, submit.body);
+                operations += prefetch.add_write(submit.opcode, submit.body);
             }
         });
+        messages
     }
 
     /// Returns whether requests are accepted in this iteration. They are not while earlier messages wait for space in the shards' rings.

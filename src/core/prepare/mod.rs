@@ -3,12 +3,15 @@
 //! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `TreeState` plus the overlay of proposed changes.
 //! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
 
+pub(crate) mod drafts;
 pub(crate) mod extension_writes;
 pub(crate) mod lookups;
+mod outcome;
 pub mod overlay;
 pub mod quota;
 pub(crate) mod removals;
-mod spare;
+
+pub use outcome::{PlannedChange, PrepareOutcome};
 
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::root_acl;
@@ -16,15 +19,15 @@ use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
 use crate::keeper::WriteRules;
 use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
-use crate::tree::{AclId, TreeView, path as paths};
+use crate::tree::{AclId, TreeView, is_acl, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
 use falconer_wire::limits::TXN_GROWTH_BYTES_MAX;
 use falconer_wire::record::Acl;
 use falconer_wire::request::{self as wire, AclList, Request, opcode};
-use falconer_wire::txn::{AclRef, Change, Op};
 use falconer_wire::zxid::Zxid;
 use lookups::{ChangeLookups, NodeLookup, ShardLookups};
+use outcome::StoredAcl;
 use overlay::{AclView, NodeView, Overlay, OverlayKey};
 use quota::{FreedQuota, QuotaDelta, QuotaEnforcer};
 use std::borrow::Cow;
@@ -79,122 +82,6 @@ impl<'a> RequestContext<'a> {
     }
 }
 
-/// A validated change that is not yet in a batch.
-pub enum PlannedChange<'r> {
-    Create {
-        path: Cow<'r, str>,
-        data: Option<&'r [u8]>,
-        acl: StoredAcl<'r>,
-        owner: i64,
-        parent_creates: u32,
-        with_stat: bool,
-    },
-    Delete {
-        path: Cow<'r, str>,
-    },
-    SetData {
-        path: Cow<'r, str>,
-        data: Option<&'r [u8]>,
-        version: i32,
-    },
-    SetAcl {
-        path: Cow<'r, str>,
-        acl: StoredAcl<'r>,
-        aversion: i32,
-    },
-    Check,
-    /// `weight` is the total weight of the removed nodes.
-    DeleteTree {
-        path: Cow<'r, str>,
-        weight: usize,
-    },
-    CreateSkipped {
-        path: Cow<'r, str>,
-    },
-    DeleteSkipped,
-}
-
-/// `None` is the open ACL.
-type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
-
-impl PlannedChange<'_> {
-    /// Returns an upper bound on the change's size in a transaction.
-    fn bytes_max(&self) -> usize {
-        const FIXED: usize = 128;
-        let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
-        FIXED
-            + match self {
-                PlannedChange::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
-                PlannedChange::Delete { path, .. } | PlannedChange::DeleteTree { path, .. } | PlannedChange::CreateSkipped { path } => {
-                    path.len()
-                }
-                PlannedChange::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
-                PlannedChange::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
-                PlannedChange::Check | PlannedChange::DeleteSkipped => 0,
-            }
-    }
-
-    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
-    fn weight_removed(&self) -> usize {
-        if let PlannedChange::DeleteTree { weight, .. } = self { *weight } else { 0 }
-    }
-
-    /// Returns the change in its transaction form.
-    #[inline(always)]
-    pub fn change(&self) -> Change<'_> {
-        match self {
-            PlannedChange::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
-                path,
-                path_hash: paths::hash(path),
-                data: *data,
-                acl: acl.clone(),
-                owner: *owner,
-                parent_creates: *parent_creates,
-                with_stat: *with_stat,
-            },
-            PlannedChange::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
-            PlannedChange::SetData { path, data, version } => {
-                Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
-            }
-            PlannedChange::SetAcl { path, acl, aversion } => {
-                Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
-            }
-            PlannedChange::Check => Change::Check,
-            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
-            PlannedChange::CreateSkipped { path } => Change::CreateSkipped { path },
-            PlannedChange::DeleteSkipped => Change::DeleteSkipped,
-        }
-    }
-}
-
-/// The outcome of validating a write.
-pub enum PrepareOutcome<'r> {
-    Change(Result<PlannedChange<'r>, Code>),
-    /// On failure, carries one error code per operation.
-    Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
-}
-
-impl PrepareOutcome<'_> {
-    /// Returns the outcome in its transaction form.
-    #[inline(always)]
-    pub fn op(&self) -> Op<'_> {
-        match self {
-            PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
-            PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
-            PrepareOutcome::Multi(Ok(planned)) => Op::Multi(planned.iter().map(PlannedChange::change).collect()),
-            PrepareOutcome::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
-        }
-    }
-
-    /// See [`cost::nodes_of_steps`].
-    pub fn nodes(&self) -> u64 {
-        match self {
-            PrepareOutcome::Change(planned) => planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64,
-            PrepareOutcome::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
-        }
-    }
-}
-
 /// Increments a version as ZooKeeper does, skipping -1, which means "any" in requests.
 fn next_version(current: i32) -> i32 {
     match current.wrapping_add(1) {
@@ -231,7 +118,6 @@ pub struct Preparer {
     pub(crate) weight_removed: usize,
     /// The earliest time of the next warning.
     pub(crate) next_warning_ms: i64,
-    pub(crate) spare: spare::SpareBuffers,
 }
 
 impl Preparer {
@@ -394,7 +280,7 @@ impl Preparer {
         self.require(context, &parent, perm::CREATE)?;
         let path = match create.mode.is_sequential() {
             true if parent.creates > self.rules.sequence_max => return Err(Code::SYSTEM_ERROR),
-            true => Cow::Owned(paths::sequential(self.spare.take_path(), requested, parent.creates)),
+            true => Cow::Owned(paths::sequential(requested, parent.creates)),
             false => requested.clone(),
         };
         if !self.rules.is_valid_path(&path) {
@@ -409,7 +295,7 @@ impl Preparer {
         if is_ephemeral(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(context, &path) {
+        if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(context.state, context.session, 1, paths::weight(&path)) {
             self.warn(context, "create rejected: the session has reached the limit on ephemeral nodes");
             return Err(Code::SYSTEM_ERROR);
         }
@@ -424,7 +310,8 @@ impl Preparer {
         parent.pzxid = context.zxid;
         let parent_creates = parent.creates;
         // The parent keeps its ACL interned until this change is applied, and the child does from then on.
-        let is_inherited = acl.as_ref().is_some_and(|acl| is_same_acl(acl, parent.acl.list(context.state)));
+        let is_inherited =
+            acl.as_ref().is_some_and(|acl| is_acl(parent.acl.list(context.state), acl.iter().map(|a| (a.perms as i32, a.scheme, a.id))));
         let acl_view = if is_inherited { parent.acl.clone() } else { proposed_acl(&acl) };
         self.overlay.set_keyed(parent_key, context.zxid, Some(parent));
         let node = NodeView {
@@ -446,10 +333,10 @@ impl Preparer {
         Ok(PlannedChange::Create { path, data: create.data, acl, owner, parent_creates, with_stat })
     }
 
-    /// Returns whether this node would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
-    fn exceeds_ephemeral_limit(&self, context: &RequestContext<'_>, path: &str) -> bool {
-        let coming = (1 + self.overlay.changes_owned_by(context.session)) * paths::weight(path) as usize;
-        cost::weight_owned(context.state, context.session) as usize + coming > self.rules.ephemeral_weight_max
+    /// Returns whether `count` nodes would take the session over its ephemeral weight limit. Proposed nodes are assumed to weigh the same.
+    fn exceeds_ephemeral_limit(&self, state: &TreeView, session: i64, count: usize, weight: u32) -> bool {
+        let coming = (count + self.overlay.changes_owned_by(session)) * weight as usize;
+        cost::weight_owned(state, session) as usize + coming > self.rules.ephemeral_weight_max
     }
 
     fn delete<'r>(
@@ -618,7 +505,7 @@ impl Preparer {
     fn multi<'r>(&mut self, context: &RequestContext<'r>, ops: &wire::MultiOps<'r>) -> Result<Vec<PlannedChange<'r>>, Vec<Code>> {
         self.overlay.begin();
         self.quotas.begin();
-        let mut planned = self.spare.take_planned(ops.count);
+        let mut planned = Vec::with_capacity(ops.count);
         let (mut lookups, mut ahead) = (context.lookups, ops.node_writes());
         let prefetches = !lookups.cover(ops.count);
         let (mut bytes, bytes_max) = (0, ops.encoded_bytes().max(self.rules.multi_bytes) + MULTI_GROWTH_BYTES_MAX);
@@ -713,10 +600,6 @@ fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
     let Some(list) = acl else { return AclView::Interned(AclId::OPEN) };
     let owned = list.iter().map(|a| Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
     AclView::Proposed(Arc::from_iter(owned))
-}
-
-fn is_same_acl(new: &[AclRef<'_>], stored: &[Acl]) -> bool {
-    new.iter().map(|a| (a.perms as i32, a.scheme, a.id)).eq(stored.iter().map(|a| (a.perms, &*a.scheme, &*a.id)))
 }
 
 /// Returns whether an owner value is a session rather than a container or TTL marker.

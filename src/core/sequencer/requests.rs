@@ -249,6 +249,15 @@ impl Sequencer {
             let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
             self.log_identity(submit.session, &ids, wall_ms);
         }
+        if let Some(draft) = lookups.and_then(ShardLookups::draft)
+            && draft.operations() < self.config.large_step_nodes
+            && (submit.local.is_none() || self.owners.owner(submit.session, state).is_some())
+            && self.prepare.is_current(&draft, state, submit.session)
+        {
+            let zxid = self.next_zxid();
+            let txn = self.prepare.adopt(&draft, zxid, wall_ms);
+            return self.proposals.push_encoded(txn, zxid, wall_ms, origin, &self.zab);
+        }
         let request = Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
         let local = submit.local.filter(|_| self.owners.owner(submit.session, state).is_none());
         let upgrading = self.config.local.upgrading;
@@ -278,11 +287,8 @@ impl Sequencer {
         if let Some(lookups) = lookups {
             self.prepare.offer_lookups(&mut context, *lookups);
         }
-        let mut decision = self.prepare.decide(&context, &request);
-        let mut txn = Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: self.prepare.spare.op(&decision) };
-        self.proposals.push(&txn, &self.zab);
-        self.prepare.spare.recycle_op(&mut txn.op);
-        self.prepare.spare.recycle(&mut decision);
+        let decision = self.prepare.decide(&context, &request);
+        self.proposals.push(&Txn { zxid, time_ms: wall_ms, session, origin: *origin, op: decision.op() }, &self.zab);
     }
 
     /// Logs the client's address and user when due, so that the history shows the author of each write.

@@ -4,3 +4,4 @@ pub mod disk;
 pub mod log_model;
 pub mod power;
 pub mod random;
+pub mod workers;

@@ -95,7 +95,7 @@ impl AclLists {
 
 /// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
 pub(super) struct AclTable {
-    /// Number of nodes that refer to each ACL.
+    /// Number of nodes that refer to each ACL. Those of the open ACL are not counted.
     refs: Slab<u32>,
     /// ACL ids by keyed content hash.
     by_content: SlotIndex,
@@ -125,7 +125,8 @@ fn entry(acl: &Acl) -> AclEntryRef<'_> {
     (acl.perms, &acl.scheme, &acl.id)
 }
 
-fn is_list<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
+/// Returns whether `list` has exactly these entries.
+pub(crate) fn is_acl<'a>(list: &[Acl], entries: impl Iterator<Item = AclEntryRef<'a>>) -> bool {
     let mut rest = list.iter();
     entries.into_iter().all(|wanted| rest.next().is_some_and(|acl| entry(acl) == wanted)) && rest.next().is_none()
 }
@@ -161,11 +162,11 @@ impl AclTable {
 
     /// Returns the id of this ACL, interning it if necessary, and adds a reference.
     pub(super) fn intern<'a>(&mut self, lists: &mut AclLists, entries: impl Iterator<Item = AclEntryRef<'a>> + Clone) -> AclId {
-        if lists.find(self.last.0).is_some_and(|last| is_list(&last.list, entries.clone())) {
+        if lists.find(self.last.0).is_some_and(|last| is_acl(&last.list, entries.clone())) {
             return self.add_ref(self.last);
         }
         let keyed_hash = content_hash(entries.clone(), self.key) as u32;
-        let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_list(lists.get(AclId(id)), entries.clone());
+        let same = |id| lists.listed(id).keyed_hash == keyed_hash && is_acl(lists.get(AclId(id)), entries.clone());
         let id = match self.by_content.find(keyed_hash, same) {
             Some(id) => id,
             None => {
@@ -204,19 +205,20 @@ impl AclTable {
 
     /// Returns whether every ACL is referenced.
     pub(super) fn all_used(&self) -> bool {
-        self.by_content.slots().all(|id| *self.refs.get(id) > 0)
+        self.by_content.slots().all(|id| AclId(id) == AclId::OPEN || *self.refs.get(id) > 0)
     }
 
     pub(super) fn add_ref(&mut self, id: AclId) -> AclId {
-        *self.refs.get_mut(id.0) += 1;
+        *self.refs.get_mut(id.0) += u32::from(id != AclId::OPEN);
         id
     }
 
+    /// `id` must not be the open ACL.
     pub(super) fn drop_ref(&mut self, id: AclId) {
         let refs = self.refs.get_mut(id.0);
         assert!(*refs > 0, "ACL {} has no references", id.0);
         *refs -= 1;
-        if *refs == 0 && id != AclId::OPEN {
+        if *refs == 0 {
             self.unused.push(id.0);
         }
     }

@@ -13,7 +13,8 @@ use super::owner::NodeOwner;
 use super::path::HashedPath;
 use super::reap::ReapKey;
 use super::removal::Removal;
-use super::session::{SessionRecord, native};
+use super::session::{OwnedEphemeral, SessionRecord, native};
+use super::shared::SharedUpdate;
 use super::totals::SubtreeTotals;
 use super::view::MEMBERSHIP_VERSION;
 use super::view::TreeRoot;
@@ -199,14 +200,14 @@ impl TreeState {
     #[inline(always)]
     pub(super) fn remove_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
         if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.removed) {
-            self.reap.remove(number, due);
+            self.update(SharedUpdate::NotReapable(number, due));
         }
     }
 
     #[inline(always)]
     pub(super) fn add_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
         if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.added) {
-            self.reap.insert(number, due);
+            self.update(SharedUpdate::Reapable(number, due));
         }
     }
 
@@ -253,7 +254,7 @@ impl TreeState {
         if self.digest().is_some() {
             let item = digest::data_item(path, data);
             if data.is_some_and(|data| data.len() >= digest::LONG_DATA_BYTES) {
-                self.long_data.insert((location.key, path.hash), item);
+                self.update(SharedUpdate::AddLongData((location.key, path.hash), item.to_ne_bytes()));
             }
             self.digest_with(|all| all.wrapping_add(item));
         }
@@ -264,7 +265,7 @@ impl TreeState {
     pub(super) fn undigest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(location.handle).data_bytes() >= digest::LONG_DATA_BYTES;
-            let known = if is_long { self.long_data.remove(&(location.key, path.hash)) } else { None };
+            let known = if is_long { self.take_long_data(location, path.hash) } else { None };
             let item = known.unwrap_or_else(|| self.node(location.handle).data_item(path));
             self.digest_with(|all| all.wrapping_sub(item));
         }
@@ -393,11 +394,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
-        let TreeState { acls, view, .. } = &mut *self.state;
-        match acl.as_ref() {
-            None => acls.add_ref(AclId::OPEN),
-            Some(list) => acls.intern(&mut view.acls, list.iter().map(|a| (a.perms.to_native() as i32, &*a.scheme, &*a.id))),
-        }
+        acl.as_ref().map_or(AclId::OPEN, |list| self.state.intern_acl(list, self.zxid))
     }
 
     fn create(
@@ -410,7 +407,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
     ) -> ApplyResult<NodeLocation> {
         let (hashed @ HashedPath { path, .. }, parent_path, name, key) = (target.node, target.parent.path, target.name(), target.key);
         let (parent, mut record) = self.parent_of_new(target)?;
-        let session = if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(self.session(id)?) } else { None };
+        let is_ephemeral = matches!(NodeOwner::of(owner), NodeOwner::Session(_));
+        if is_ephemeral {
+            self.session(owner)?;
+        }
         self.reserve_name(name, &mut record, parent_creates)?;
         self.state.open_parent(parent, &record, target.parent);
         let (data_bytes, acl, parent_acl) = (data.map_or(0, <[u8]>::len), self.intern(acl), self.state.node(record.node).acl_id());
@@ -432,8 +432,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
         self.state.after_stat_change(location.handle, hashed);
         self.state.digest_data(location, hashed, data);
-        if let Some(session) = session {
-            self.add_ephemeral(location, path, owner, session);
+        if is_ephemeral {
+            let number = self.state.node(location.handle).node().number();
+            self.state.view.root.ephemeral_count += 1;
+            self.state.update(SharedUpdate::Own(OwnedEphemeral { session: owner, number, weight: totals.weight }));
         }
         self.state.view.quotas.node_created(path);
         if self.want.paths {
@@ -473,14 +475,6 @@ impl<'t> TxnApplier<'_, '_, 't> {
         if super::quota::is_stats(path) { self.state.locate_existing(path).ok_or(MISSING) } else { Ok(location) }
     }
 
-    /// Adds the node to its session's ephemeral nodes.
-    fn add_ephemeral(&mut self, location: NodeLocation, path: &str, id: i64, session: SessionRecord) {
-        let number = self.state.node(location.handle).node().number();
-        let (heap, root) = self.state.parts();
-        root.ephemeral_count += 1;
-        root.sessions.own(heap, id, session, number, path);
-    }
-
     fn set_data(&mut self, target: &ChangePath<'_>, shown: Cow<'t, str>, data: Option<&[u8]>, version: i32) -> ApplyResult<NodeLocation> {
         let path = target.node.path;
         let (hashed, mut location) = (target.node, self.find(target)?);
@@ -514,7 +508,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut location, &NodeHeader { acl: acl.0, ..fields }, None);
         self.state.after_stat_change(location.handle, hashed);
-        self.state.acls.drop_ref(AclId(fields.acl));
+        self.state.release_acl(AclId(fields.acl));
         Ok(location)
     }
 

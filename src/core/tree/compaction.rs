@@ -30,6 +30,8 @@ impl TreeState {
     /// Like [`TreeState::tidy`], but tolerates more waste unless the server `is_idle`.
     pub(crate) fn compact(&mut self, parts: usize, is_idle: bool) -> bool {
         if self.compaction.is_none() && self.heap.close_sparse_chunks(is_idle) {
+            // Their free slots may be in the closed chunks.
+            self.drop_forks();
             self.compaction = Some(CompactionCursor::Nodes(0));
         }
         let continues = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
@@ -51,8 +53,9 @@ impl TreeState {
 
     /// Releases the empty chunks that are kept for future writes. Call when the server is idle.
     pub fn drop_spares(&mut self) {
+        self.drop_forks();
         self.heap.free_recent();
-        self.heap.release_spare(0);
+        self.heap.release_spare();
     }
 
     fn compact_nodes(&mut self, at: u64, read_bytes: &mut usize) -> Option<u64> {
@@ -96,7 +99,7 @@ mod tests {
         }
         assert!(heap.resident_bytes() < full_bytes / 4, "{} of {full_bytes}", heap.resident_bytes());
         heap.free_recent();
-        (0..6).for_each(|_| heap.release_spare(0));
+        (0..6).for_each(|_| heap.release_spare());
         assert!(heap.resident_bytes() <= 128 << 10, "{} bytes without any object", heap.resident_bytes());
     }
 

@@ -8,20 +8,23 @@
 //! large    header   address   words      the payload is a separate allocation (always so from 4 KiB)
 //! free     EMPTY    next free slot in its chunk
 //! ```
-//! All `unsafe` code of the tree is here and in `memory`. Its soundness rests on three rules; the first two are checked on every access:
+//! All `unsafe` code of the tree is in this module. Its soundness rests on three rules; the first two are checked on every access:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
 //! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload,
 //!    its old object or a different one.
 
+mod chunks;
+mod fork;
 mod memory;
 
+pub(super) use fork::{HeapMerge, HeapTrunk};
 pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
+use chunks::{ChunkAllocator, SPARE_CHUNKS};
 use falconer_wire::prefetch;
-use memory::{HeapRegion, LargeObject, shadow};
-use std::collections::VecDeque;
+use memory::{HeapRegion, LargeObject};
 use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,23 +44,10 @@ const LEN_BITS: u32 = 10;
 const EMPTY: u64 = 1;
 /// Number of chunks made accessible at a time.
 const STEP_CHUNKS: usize = 64;
-/// From this many chunks on, a growing heap has the pages of its next step allocated in advance.
-const PREFAULT_FROM_CHUNKS: usize = 4 * STEP_CHUNKS;
-/// Number of empty chunks that keep their memory. The others are returned to the operating system.
-const SPARE_CHUNKS: usize = 64;
-/// Chunks released per published version, at one system call each. Bounded because compaction empties all its chunks at the end.
-const RELEASED_PER_VERSION: usize = 16;
 /// Maximum number of objects freed per published version, in addition to as many as that version retired.
 const FREED_PER_VERSION: usize = 1024;
 /// Amount of garbage that may stay unfreed while there are no writes.
 const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
-/// Minimum amount freed since the last compaction check before another is made.
-const COMPACT_AFTER_FREED_WORDS: usize = 64 * CHUNK_WORDS;
-/// Compaction walks the whole tree, so it also requires that sparse chunks waste at least one part in this many of resident memory.
-const COMPACT_WASTE_DIVISOR: usize = 32;
-/// Under load, writes reuse most free slots soon, and compaction delays them. It then requires this larger share, plus a fixed amount.
-const BUSY_WASTE_DIVISOR: usize = 8;
-const BUSY_WASTE_BYTES: usize = 8 << 20;
 /// Words per cache line.
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
@@ -70,8 +60,6 @@ const RECENT_WORDS_MAX: usize = if cfg!(asan) { 0 } else { 16 * CHUNK_WORDS };
 const REUSED_AHEAD: usize = 2;
 /// Even a prefetch waits for a TLB miss. Touching this many slots at once lets their misses overlap.
 const REUSED_TOGETHER: usize = 8;
-/// End of a chunk's free list.
-const NO_SLOT: u16 = u16::MAX;
 
 /// Word offset of an object's header. Its 36 bits address 512 GiB, not counting the payloads of large objects.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -132,8 +120,18 @@ impl<'a> HeapRef<'a> {
     /// Returns the version that created the object.
     #[inline]
     fn created_in(self, handle: HeapHandle) -> u64 {
+        self.header(handle) >> LEN_BITS
+    }
+
+    /// Returns the size of the object's slot, or 0 for a large object.
+    fn stride(self, handle: HeapHandle) -> usize {
+        (self.header(handle) & ((1 << LEN_BITS) - 1)) as usize
+    }
+
+    #[inline]
+    fn header(self, handle: HeapHandle) -> u64 {
         // SAFETY: the handle points to a header, which is not written during the object's lifetime.
-        unsafe { *self.base.add(handle.0 as usize) >> LEN_BITS }
+        unsafe { *self.base.add(handle.0 as usize) }
     }
 
     /// Prefetches the object's first `lines` cache lines.
@@ -199,49 +197,24 @@ impl HeapReader {
     }
 }
 
-/// Metadata of a chunk. Its free slots form an intrusive linked list.
-#[derive(Clone, Copy)]
-struct HeapChunk {
-    /// Words per slot, or 0 for an unassigned chunk.
-    stride: u16,
-    used: u16,
-    /// Offset of the first slot that has never been used.
-    fresh: u16,
-    free: u16,
-    /// True if the chunk is in [`Heap::available`].
-    listed: bool,
-    /// True while the chunk is being compacted. It accepts no new objects.
-    closed: bool,
-    large: bool,
-}
-
-/// The single writer of a heap.
+/// The writer of a heap, or one of its [forks](fork).
 pub(super) struct Heap {
     region: Arc<HeapRegion>,
-    chunks: Vec<HeapChunk>,
-    /// Chunks with free slots, indexed by stride. Index 0 holds the chunks for large objects.
-    available: Vec<Vec<u32>>,
+    chunks: ChunkAllocator,
+    /// Set in a fork, which has no chunks of its own.
+    trunk: Option<HeapTrunk>,
     /// Recently freed slots by stride, and their total size. Their chunks still count them as used. Most objects replace one of the same
     /// size, and these stacks pass a slot on without reading it.
     recent: Box<[Vec<HeapHandle>; SMALL_WORDS + 1]>,
     recent_words: usize,
-    /// Empty chunks: `spare` ones still have memory, `released` ones have released it.
-    spare: VecDeque<u32>,
-    released: Vec<u32>,
     /// The version being built.
     building: u64,
     versions: VersionTracker<Arc<HeapRegion>, HeapHandle>,
     /// Unreachable objects that are about to be freed. Empty except during `publish`.
     unreachable: Vec<HeapHandle>,
-    /// Includes `recent_words`.
-    used_words: usize,
     /// Payload words of objects that are retired but not yet freed, and their number.
     garbage_words: usize,
     garbage_objects: usize,
-    /// Words freed since the last compaction check.
-    freed_words: usize,
-    /// The last check found waste that is worth compacting only when the server is idle.
-    awaits_idle: bool,
 }
 
 /// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
@@ -258,24 +231,21 @@ fn stride(words: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> Heap {
-        // Handle 0 is the null handle, so chunk 0 is never used.
-        let none = HeapChunk { stride: 0, used: 1, fresh: 0, free: NO_SLOT, listed: false, closed: false, large: false };
+        Heap::in_region(Arc::new(HeapRegion::reserve()))
+    }
+
+    fn in_region(region: Arc<HeapRegion>) -> Heap {
         Heap {
-            region: Arc::new(HeapRegion::reserve()),
-            chunks: vec![none],
-            available: vec![Vec::new(); SMALL_WORDS + 1],
+            chunks: ChunkAllocator::new(region.clone()),
+            region,
+            trunk: None,
             recent: Box::new([const { Vec::new() }; SMALL_WORDS + 1]),
             recent_words: 0,
-            spare: VecDeque::new(),
-            released: Vec::new(),
             building: 1,
             versions: VersionTracker::new(),
             unreachable: Vec::new(),
-            used_words: 0,
             garbage_words: 0,
             garbage_objects: 0,
-            freed_words: 0,
-            awaits_idle: false,
         }
     }
 
@@ -292,7 +262,7 @@ impl Heap {
 
     /// Returns the size of all objects, including those that only older versions reach.
     pub(super) fn used_bytes(&self) -> usize {
-        (self.used_words - self.recent_words) * 8
+        (self.chunks.used_words() - self.recent_words) * 8
     }
 
     /// Returns the size of the objects that only older versions reach, with their headers.
@@ -302,16 +272,15 @@ impl Heap {
 
     /// Returns whether more objects or chunks are waiting to be freed than the few that every version leaves behind.
     pub(super) fn has_garbage(&self) -> bool {
-        self.garbage_words > GARBAGE_WORDS || self.spare.len() > SPARE_CHUNKS
+        self.garbage_words > GARBAGE_WORDS || self.chunks.has_excess()
     }
 
     /// Returns the size of all chunks that are backed by memory.
     pub(super) fn resident_bytes(&self) -> usize {
-        (self.chunks.len() - self.released.len()) * CHUNK_WORDS * 8
+        self.chunks.resident_bytes()
     }
 
     fn at(&self, handle: HeapHandle) -> *mut u64 {
-        debug_assert!(handle.0 as usize >> CHUNK_BITS < self.chunks.len());
         // SAFETY: handles come from this heap and lie within its mapping.
         unsafe { self.region.base.add(handle.0 as usize) }
     }
@@ -361,7 +330,8 @@ impl Heap {
                 self.recent_words -= stride;
                 handle
             }
-            None => self.take(stride, false),
+            None if self.trunk.is_some() => self.refill(stride),
+            None => self.chunks.take(stride, false),
         };
         // SAFETY: the slot is `stride` words long and unreachable from any version.
         unsafe { *self.at(handle) = self.building << LEN_BITS | (stride as u64 & ((1 << LEN_BITS) - 1)) };
@@ -392,8 +362,10 @@ impl Heap {
     }
 
     fn add_large(&mut self, large: LargeObject) -> HeapHandle {
-        let handle = self.take(LARGE_WORDS, true);
-        self.used_words += large.words;
+        if let Some(trunk) = &self.trunk {
+            return trunk.lock().add_large(large);
+        }
+        let handle = self.chunks.take_large(large.words);
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.
         unsafe {
@@ -402,68 +374,6 @@ impl Heap {
             *at.add(2) = large.words as u64;
         }
         handle
-    }
-
-    #[inline(never)]
-    fn take(&mut self, stride: usize, large: bool) -> HeapHandle {
-        let list = if large { 0 } else { stride };
-        self.used_words += stride;
-        loop {
-            let Some(&at) = self.available[list].last() else {
-                self.add_chunk(stride, large);
-                continue;
-            };
-            let start = (at as usize) << CHUNK_BITS;
-            let chunk = &mut self.chunks[at as usize];
-            if chunk.stride as usize == stride && chunk.large == large && !chunk.closed {
-                if chunk.free != NO_SLOT {
-                    let handle = HeapHandle((start + chunk.free as usize) as u64);
-                    shadow::show(self.region.base.wrapping_add(handle.0 as usize), stride);
-                    // SAFETY: the slot is free, so its second word is the offset of the next free slot.
-                    chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
-                    chunk.used += 1;
-                    if chunk.free != NO_SLOT {
-                        let next = HeapHandle((start + chunk.free as usize) as u64);
-                        self.mem().prefetch_for_write(next, (stride / LINE_WORDS + 2).min(6));
-                    }
-                    return handle;
-                }
-                if chunk.fresh as usize + stride <= CHUNK_WORDS {
-                    let handle = HeapHandle((start + chunk.fresh as usize) as u64);
-                    chunk.fresh += stride as u16;
-                    chunk.used += 1;
-                    self.mem().prefetch_for_write(HeapHandle(handle.0 + 2 * stride as u64), (stride / LINE_WORDS + 1).min(5));
-                    return handle;
-                }
-                chunk.listed = false;
-            }
-            // The chunk is full, closed, or was reassigned to another size class.
-            self.available[list].pop();
-        }
-    }
-
-    #[cold]
-    fn add_chunk(&mut self, stride: usize, large: bool) {
-        let chunk = HeapChunk { stride: stride as u16, used: 0, fresh: 0, free: NO_SLOT, listed: true, closed: false, large };
-        let has_memory = !self.spare.is_empty();
-        let at = self.spare.pop_back().or_else(|| self.released.pop()).unwrap_or(self.chunks.len() as u32);
-        if at as usize == self.chunks.len() {
-            if self.chunks.len() == 1 || self.chunks.len().is_multiple_of(STEP_CHUNKS) {
-                self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
-                if self.chunks.len() >= PREFAULT_FROM_CHUNKS {
-                    self.region.prefault(self.chunks.len() + STEP_CHUNKS);
-                }
-            }
-            self.chunks.push(chunk);
-        } else {
-            self.chunks[at as usize] = chunk;
-            shadow::show(self.at(HeapHandle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
-        }
-        // A large tree will fill the chunk, and one system call is cheaper than a fault per page.
-        if !has_memory && at as usize >= STEP_CHUNKS {
-            self.advise(at, libc::MADV_POPULATE_WRITE);
-        }
-        self.available[if large { 0 } else { stride }].push(at);
     }
 
     /// Returns whether the object belongs to the version being built and is therefore mutable.
@@ -535,19 +445,17 @@ impl Heap {
 
     #[inline(never)]
     fn discard(&mut self, handle: HeapHandle) {
-        if self.keep_for_reuse(handle).is_none() {
-            self.free(handle);
+        if self.trunk.is_some() {
+            self.discard_in_fork(handle);
+        } else if self.keep_for_reuse(handle).is_none() {
+            self.chunks.free(handle);
         }
     }
 
     /// Adds an unreachable object to the recently freed slots if it qualifies, and returns the length of its payload.
     #[inline]
     fn keep_for_reuse(&mut self, handle: HeapHandle) -> Option<usize> {
-        let chunk = &self.chunks[handle.0 as usize >> CHUNK_BITS];
-        let stride = usize::from(chunk.stride);
-        if chunk.large || chunk.closed || self.recent_words + stride > RECENT_WORDS_MAX {
-            return None;
-        }
+        let stride = self.chunks.reusable_stride(handle).filter(|stride| self.recent_words + stride <= RECENT_WORDS_MAX)?;
         if cfg!(debug_assertions) {
             // SAFETY: the object is unreachable by rules 2 and 3 of this module.
             unsafe { *self.at(handle) = EMPTY };
@@ -562,72 +470,14 @@ impl Heap {
         if self.recent_words > 0 {
             self.recent_words = 0;
             for stride in 0..self.recent.len() {
-                std::mem::take(&mut self.recent[stride]).into_iter().for_each(|handle| self.free(handle));
+                std::mem::take(&mut self.recent[stride]).into_iter().for_each(|handle| self.chunks.free(handle));
             }
         }
     }
 
-    #[inline(never)]
-    fn free(&mut self, handle: HeapHandle) {
-        let at = handle.0 as usize >> CHUNK_BITS;
-        let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
-        let stride = chunk.stride as usize;
-        if chunk.large {
-            // SAFETY: the slot of a large object holds the address and length that `add_large` stored.
-            let large = unsafe { LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
-            self.used_words -= large.words;
-            large.free();
-        }
-        chunk.used -= 1;
-        self.used_words -= stride;
-        self.freed_words += stride;
-        // SAFETY: the object is unreachable by rules 2 and 3 of this module. Every slot has at least two words.
-        unsafe {
-            *place = EMPTY;
-            *place.add(1) = u64::from(chunk.free);
-            if cfg!(debug_assertions) {
-                (2..stride).for_each(|i| *place.add(i) = 0xdddd_dddd_dddd_dddd);
-            }
-        }
-        chunk.free = (handle.0 as usize & (CHUNK_WORDS - 1)) as u16;
-        shadow::hide(place, stride);
-        let list = if chunk.large { 0 } else { stride };
-        // Keep the chunk that is allocated from next even if empty, or alternating creates and deletes would rebuild it each time.
-        if chunk.used == 0 && (chunk.closed || self.available[list].last() != Some(&(at as u32))) {
-            return self.recycle_chunk(at as u32);
-        }
-        if !chunk.listed && !chunk.closed {
-            chunk.listed = true;
-            // An empty chunk kept for that reason is no longer needed.
-            let is_kept = |last: &mut u32| self.chunks[*last as usize].used == 0 && self.chunks[*last as usize].stride as usize == stride;
-            if let Some(kept) = self.available[list].pop_if(is_kept) {
-                self.recycle_chunk(kept);
-            }
-            self.available[list].push(at as u32);
-        }
-    }
-
-    /// Makes an empty chunk available to any size class.
-    fn recycle_chunk(&mut self, at: u32) {
-        let chunk = &mut self.chunks[at as usize];
-        (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
-        self.spare.push_back(at);
-    }
-
-    /// Returns the memory of some empty chunks to the operating system if there are more than `kept`.
-    pub(super) fn release_spare(&mut self, kept: usize) {
-        for _ in 0..self.spare.len().saturating_sub(kept).min(RELEASED_PER_VERSION) {
-            let at = self.spare.pop_front().expect("the loop is bounded by the length");
-            self.advise(at, libc::MADV_DONTNEED);
-            self.released.push(at);
-        }
-    }
-
-    /// Populates or releases the memory of an empty chunk.
-    fn advise(&self, at: u32, advice: i32) {
-        assert_eq!(self.chunks[at as usize].used, 0, "madvise may discard the contents of the chunk");
-        // SAFETY: the range is a chunk of this heap that holds no objects.
-        unsafe { self.region.advise(at as usize, advice) };
+    /// Returns the memory of some empty chunks to the operating system.
+    pub(super) fn release_spare(&mut self) {
+        self.chunks.release_spare(0);
     }
 
     /// Publishes the version being built and starts the next. The returned reader may be used on any thread.
@@ -643,13 +493,13 @@ impl Heap {
             freed_words += self.keep_for_reuse(handle).unwrap_or_else(|| {
                 unreachable.get(at + FREED_AHEAD).into_iter().for_each(|ahead| mem.prefetch_for_write(*ahead, 1));
                 let words = mem.words(handle).len();
-                self.free(handle);
+                self.chunks.free(handle);
                 words
             });
         }
         unreachable.clear();
         (self.unreachable, self.garbage_words) = (unreachable, self.garbage_words - freed_words);
-        self.release_spare(SPARE_CHUNKS);
+        self.chunks.release_spare(SPARE_CHUNKS);
         reader
     }
 }
@@ -659,52 +509,17 @@ impl Heap {
     /// Closes sparse chunks if they waste enough memory. If it returns true, the caller must move their objects ([`Heap::is_closed`]). Call
     /// immediately after publishing a version. More waste is tolerated unless the server `is_idle`.
     pub(super) fn close_sparse_chunks(&mut self, is_idle: bool) -> bool {
-        if self.freed_words < COMPACT_AFTER_FREED_WORDS.max(self.resident_bytes() / 8 / 4) && !(is_idle && self.awaits_idle) {
+        if !self.chunks.is_check_due(is_idle) {
             return false;
         }
         self.free_recent();
-        self.freed_words = 0;
-        let free_words = |at: usize| CHUNK_WORDS - self.chunks[at].used as usize * self.chunks[at].stride as usize;
-        let is_sparse = |at: &usize| {
-            let chunk = &self.chunks[*at];
-            // One chunk of each size class stays open to receive the moved objects.
-            let takes = self.available[chunk.stride as usize].last() == Some(&(*at as u32));
-            chunk.used > 0 && free_words(*at) > CHUNK_WORDS / 3 && !takes && !chunk.large
-        };
-        let sparse: Vec<usize> = (1..self.chunks.len()).filter(is_sparse).collect();
-        let waste_bytes: usize = sparse.iter().map(|at| free_words(*at) * 8).sum();
-        let is_wasteful = waste_bytes >= self.resident_bytes() / COMPACT_WASTE_DIVISOR;
-        self.awaits_idle = is_wasteful && !is_idle && waste_bytes < self.resident_bytes() / BUSY_WASTE_DIVISOR + BUSY_WASTE_BYTES;
-        if !is_wasteful || self.awaits_idle {
-            return false;
-        }
-        sparse.into_iter().for_each(|at| self.chunks[at].closed = true);
-        true
+        self.chunks.close_sparse(is_idle)
     }
 
     /// Returns whether the object is in a chunk that is being compacted. Copying it into the version being built moves it.
     #[inline]
     pub(super) fn is_closed(&self, handle: HeapHandle) -> bool {
-        self.chunks[handle.0 as usize >> CHUNK_BITS].closed
-    }
-}
-
-impl Drop for Heap {
-    /// Hands the large objects to the region, because published versions may outlive the heap.
-    fn drop(&mut self) {
-        let mut orphans = self.region.orphans.lock().expect("no panic under this lock");
-        for (at, chunk) in self.chunks.iter().enumerate().filter(|(_, chunk)| chunk.large && chunk.used > 0) {
-            for offset in (0..chunk.fresh as usize).step_by(LARGE_WORDS) {
-                let place = self.at(HeapHandle((at << CHUNK_BITS | offset) as u64));
-                shadow::show(place, LARGE_WORDS);
-                // SAFETY: the slot has been used, so it holds a large object unless its header marks it as free.
-                unsafe {
-                    if *place != EMPTY {
-                        orphans.push(LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize });
-                    }
-                }
-            }
-        }
+        self.chunks.is_closed(handle)
     }
 }
 

@@ -106,17 +106,21 @@ pub fn sequential_suffix(creates: i32) -> String {
     format!("{creates:010}")
 }
 
-/// Returns the path of a sequential node: `prefix` and the parent's number of child creations in ten digits. Overwrites `path`.
-pub(crate) fn sequential(mut path: String, prefix: &str, mut creates: u32) -> String {
+/// Returns the path of a sequential node.
+pub(crate) fn sequential(prefix: &str, creates: u32) -> String {
+    let mut path = String::with_capacity(prefix.len() + 10);
+    path.push_str(prefix);
+    path.push_str(text::of(&sequence_digits(creates)).expect("digits are ASCII"));
+    path
+}
+
+/// Formats a parent's number of child creations.
+pub(super) fn sequence_digits(mut creates: u32) -> [u8; 10] {
     let mut digits = [b'0'; 10];
     for digit in digits.iter_mut().rev() {
         (*digit, creates) = (b'0' + (creates % 10) as u8, creates / 10);
     }
-    path.clear();
-    path.reserve(prefix.len() + digits.len());
-    path.push_str(prefix);
-    path.push_str(text::of(&digits).expect("digits are ASCII"));
-    path
+    digits
 }
 
 #[cfg(test)]
@@ -149,7 +153,7 @@ mod tests {
 
     #[test]
     fn suffixes_look_like_javas() {
-        assert_eq!([42, u32::MAX].map(|creates| sequential("old".into(), "/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
+        assert_eq!([42, u32::MAX].map(|creates| sequential("/n-", creates)), ["/n-0000000042", "/n-4294967295"]);
         assert_eq!(
             [0, 42, i32::MAX, -1, i32::MIN].map(sequential_suffix),
             ["0000000000", "0000000042", "2147483647", "-000000001", "-2147483648"]

@@ -34,7 +34,9 @@ impl Positions {
 
     /// Returns the batch end at exactly `zxid`.
     pub fn at(&self, zxid: Zxid) -> Option<LogPosition> {
-        let i = self.ends.partition_point(|p| p.zxid < zxid);
+        // Most callers ask for one of the last batches, and a binary search would miss the cache.
+        let recent = self.ends.iter().rev().take(4).position(|p| p.zxid == zxid);
+        let i = recent.map_or_else(|| self.ends.partition_point(|p| p.zxid < zxid), |back| self.ends.len() - 1 - back);
         self.ends.get(i).copied().filter(|p| p.zxid == zxid)
     }
 

@@ -13,6 +13,10 @@ pub(crate) fn thread_name(core: usize, shards: usize) -> String {
     if core < shards { shard_name(core) } else { PIPELINE_THREAD.into() }
 }
 
+pub(crate) fn helper_name(index: usize) -> String {
+    format!("{APPLY_THREAD}-{}", index + 1)
+}
+
 fn shard_name(shard: usize) -> String {
     format!("shard-{shard}")
 }

@@ -18,6 +18,7 @@ pub struct FullConfig {
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct ExtraConfig {
+    pub(crate) apply_threads: usize,
     pub(crate) is_feed_enabled: bool,
     pub(crate) keeper: KeeperConfig,
 }
@@ -39,7 +40,7 @@ impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
         let (ready_path, metrics_path) = ("/ready".into(), "/metrics".into());
         let keeper = KeeperConfig { enabled: false, availability_zone: None, control_port: 0, ready_path, metrics_path, files: None };
-        ExtraConfig { is_feed_enabled: true, keeper }
+        ExtraConfig { apply_threads: 1, is_feed_enabled: true, keeper }
     }
 }
 

@@ -153,6 +153,11 @@ pub static SETTINGS: &[Setting] = &[
         |c, text| parse_placement(text).map(|placement| c.tuning.apply = placement).is_some(),
         |c| Some(format!("{:?}", c.tuning.apply).to_lowercase()),
     ),
+    extra_setting(
+        "tuning.apply_threads",
+        "Number of threads with which a dedicated apply stage applies independent writes in parallel. Above 1, the leader's shards also validate multis in parallel. Each thread needs its own core, and the total CPU time grows.",
+        SettingAccessor::Number { min: 1, max: 8, set: |c, n| c.apply_threads = n as usize, get: |c| c.apply_threads as _ },
+    ),
     tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),
     tuning_us!(napi_busy_poll_us "Time for which the kernel polls the network card's receive queues before a thread sleeps, in microseconds. Starts only after `tuning.poll_us` has run out. Needs io_uring on Linux 6.9 or newer, and has no effect on loopback. 0: no polling."),
     tuning_us!(commit_window_us "Longest time for which the leader delays a log write to group more writes into it, in microseconds. It waits only for as many writes as were recently in flight, so a single client is not delayed. 0: no delay."),

@@ -54,7 +54,7 @@ pub(super) struct LargeObject {
 unsafe impl Send for LargeObject {}
 // SAFETY: the value owns the mapping and only its owner unmaps it.
 unsafe impl Send for HeapRegion {}
-// SAFETY: only the single `Heap` writes through `base`, and only to objects that no `HeapReader` can reach.
+// SAFETY: only the `Heap` and its forks write through `base`, each to objects that no other thread can reach.
 unsafe impl Sync for HeapRegion {}
 
 impl HeapRegion {

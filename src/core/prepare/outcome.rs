@@ -1,0 +1,123 @@
+//! The result of validating a write, and its conversion to a transaction.
+
+use crate::acl;
+use crate::tree::path as paths;
+use falconer_wire::code::Code;
+use falconer_wire::txn::{AclRef, Change, Op};
+use std::borrow::Cow;
+
+/// A validated change that is not yet in a batch.
+pub enum PlannedChange<'r> {
+    Create {
+        path: Cow<'r, str>,
+        data: Option<&'r [u8]>,
+        acl: StoredAcl<'r>,
+        owner: i64,
+        parent_creates: u32,
+        with_stat: bool,
+    },
+    Delete {
+        path: Cow<'r, str>,
+    },
+    SetData {
+        path: Cow<'r, str>,
+        data: Option<&'r [u8]>,
+        version: i32,
+    },
+    SetAcl {
+        path: Cow<'r, str>,
+        acl: StoredAcl<'r>,
+        aversion: i32,
+    },
+    Check,
+    /// `weight` is the total weight of the removed nodes.
+    DeleteTree {
+        path: Cow<'r, str>,
+        weight: usize,
+    },
+    CreateSkipped {
+        path: Cow<'r, str>,
+    },
+    DeleteSkipped,
+}
+
+/// `None` is the open ACL.
+pub(super) type StoredAcl<'r> = Option<Vec<AclRef<'r>>>;
+
+impl PlannedChange<'_> {
+    /// Returns an upper bound on the change's size in a transaction.
+    pub(super) fn bytes_max(&self) -> usize {
+        const FIXED: usize = 128;
+        let of_acl = |acl: &StoredAcl<'_>| acl.as_ref().map_or(0, |list| acl::stored_bytes(list));
+        FIXED
+            + match self {
+                PlannedChange::Create { path, data, acl, .. } => path.len() + data.map_or(0, <[u8]>::len) + of_acl(acl),
+                PlannedChange::Delete { path, .. } | PlannedChange::DeleteTree { path, .. } | PlannedChange::CreateSkipped { path } => {
+                    path.len()
+                }
+                PlannedChange::SetData { path, data, .. } => path.len() + data.map_or(0, <[u8]>::len),
+                PlannedChange::SetAcl { path, acl, .. } => path.len() + of_acl(acl),
+                PlannedChange::Check | PlannedChange::DeleteSkipped => 0,
+            }
+    }
+
+    /// Returns the [`paths::weight`] of a recursive removal: applying it costs as much as that many deletes.
+    pub(super) fn weight_removed(&self) -> usize {
+        if let PlannedChange::DeleteTree { weight, .. } = self { *weight } else { 0 }
+    }
+
+    /// Returns the change in its transaction form.
+    #[inline(always)]
+    pub fn change(&self) -> Change<'_> {
+        match self {
+            PlannedChange::Create { path, data, acl, owner, parent_creates, with_stat } => Change::Create {
+                path,
+                path_hash: paths::hash(path),
+                data: *data,
+                acl: acl.clone(),
+                owner: *owner,
+                parent_creates: *parent_creates,
+                with_stat: *with_stat,
+            },
+            PlannedChange::Delete { path } => Change::Delete { path, path_hash: paths::hash(path) },
+            PlannedChange::SetData { path, data, version } => {
+                Change::SetData { path, path_hash: paths::hash(path), data: *data, version: *version }
+            }
+            PlannedChange::SetAcl { path, acl, aversion } => {
+                Change::SetAcl { path, path_hash: paths::hash(path), acl: acl.clone(), aversion: *aversion }
+            }
+            PlannedChange::Check => Change::Check,
+            PlannedChange::DeleteTree { path, .. } => Change::DeleteTree { path, path_hash: paths::hash(path) },
+            PlannedChange::CreateSkipped { path } => Change::CreateSkipped { path },
+            PlannedChange::DeleteSkipped => Change::DeleteSkipped,
+        }
+    }
+}
+
+/// The outcome of validating a write.
+pub enum PrepareOutcome<'r> {
+    Change(Result<PlannedChange<'r>, Code>),
+    /// On failure, carries one error code per operation.
+    Multi(Result<Vec<PlannedChange<'r>>, Vec<Code>>),
+}
+
+impl PrepareOutcome<'_> {
+    /// Returns the outcome in its transaction form.
+    #[inline(always)]
+    pub fn op(&self) -> Op<'_> {
+        match self {
+            PrepareOutcome::Change(Ok(planned)) => Op::Change(planned.change()),
+            PrepareOutcome::Change(Err(code)) => Op::Error { code: *code },
+            PrepareOutcome::Multi(Ok(planned)) => Op::Multi(planned.iter().map(PlannedChange::change).collect()),
+            PrepareOutcome::Multi(Err(codes)) => Op::MultiError { codes: codes.clone() },
+        }
+    }
+
+    /// See [`crate::cost::nodes_of_steps`].
+    pub fn nodes(&self) -> u64 {
+        match self {
+            PrepareOutcome::Change(planned) => planned.as_ref().map_or(0, PlannedChange::weight_removed) as u64,
+            PrepareOutcome::Multi(planned) => planned.iter().flatten().map(|change| change.weight_removed().max(1) as u64).sum(),
+        }
+    }
+}
