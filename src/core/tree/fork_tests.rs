@@ -15,6 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 struct ThreadWorkers;
 
+#[cfg(test)]
 impl Workers for ThreadWorkers {
     fn count(&self) -> usize {
         4

@@ -83,7 +83,7 @@ fn is_behind_reads(txn: &ArchivedTxn<'_>) -> bool {
 }
 
 impl<'t> BatchApplier<'t> {
-    /// See [`CommittedBatch::apply`].
+    /// See [`CommittedBatch::new`].
     pub fn new(batch: &'t Arc<Batch>, boot: u32, server: u16, feed: Option<&'t FeedHub>) -> BatchApplier<'t> {
         BatchApplier { batch, boot, server, feed }
     }
