@@ -11,10 +11,11 @@
 
 use super::lookups::{MULTI_OPS_MAX, SYSTEM_PREFIX, decode_node, encode_node};
 use super::overlay::{AclView, NodeView, OverlayKey};
-use super::{PrepareConfig, PrepareOutcome, Preparer, RequestContext, is_ephemeral};
+use super::{PrepareConfig, PrepareOutcome, Preparer, RequestContext};
 use crate::acl::AuthConfig;
 use crate::acl::identities::Identities;
 use crate::keeper::WriteRules;
+use crate::tree::owner::is_session;
 use crate::tree::{TreeView, path as paths};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::archived::{self, ArchiveScratch};
@@ -78,7 +79,7 @@ impl Drafter {
             if let Some(node) = node {
                 let AclView::Interned(acl) = node.acl else { return None };
                 out.extend_from_slice(encode_node(node, acl).as_flattened());
-                weight = weight.max(if is_ephemeral(node.owner) { paths::weight(key.path) } else { 0 });
+                weight = weight.max(if is_session(node.owner) { paths::weight(key.path) } else { 0 });
             }
         }
         let counts = [ops.count, weight as usize, entries_at / 8 - 2, out.len() - entries_at];
@@ -135,7 +136,7 @@ impl Preparer {
         self.overlay.applied_changes.start(state.applied());
         let weight = draft.ephemeral_weight.into();
         draft.hash_key == self.overlay.key
-            && !(self.config.enforce_quota && state.has_quotas())
+            && !self.enforces_quotas(state)
             && draft.reads().all(|hash| self.overlay.is_unchanged_since(hash, draft.as_of))
             && (weight == 0 || !self.exceeds_ephemeral_limit(state, session, draft.operations.into(), weight))
     }

@@ -82,7 +82,9 @@ impl Preparer {
         }
         let known = context.state.find(path);
         let weight = match known {
-            Some(top) if !self.enforces_quotas(context) && !self.overlay.may_touch(path) => self.removable(context, top, nodes_max)?,
+            Some(top) if !self.enforces_quotas(context.state) && !self.overlay.may_touch(path) => {
+                self.removable(context, top, nodes_max)?
+            }
             _ => self.remove_each(context, path, nodes_max)?,
         };
         self.leave_parent(context, path);
@@ -128,7 +130,7 @@ impl Preparer {
             if children > 0 && allowed.is_ok() {
                 allowed = self.require_of(context, acl, perm::DELETE);
             }
-            if self.enforces_quotas(context) {
+            if self.enforces_quotas(context.state) {
                 freed.add(context.state, path, || data_bytes);
             }
             nodes <= nodes_max
@@ -153,7 +155,7 @@ impl Preparer {
     /// Visits the nodes of the `TreeState` at or below `top` that have no proposed change. Leaves are skipped unless quotas are enforced.
     /// `visit` returns whether to descend.
     fn for_each_unchanged(&self, context: &RequestContext<'_>, top: &str, mut visit: impl FnMut(&str, NodeRef<'_>) -> bool) {
-        let with_leaves = self.enforces_quotas(context);
+        let with_leaves = self.enforces_quotas(context.state);
         // Returns whether the node may have remaining descendants to visit.
         let mut look_at = |path: &str, node: NodeRef<'_>| {
             let proposed = self.overlay.get(path);

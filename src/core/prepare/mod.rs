@@ -18,7 +18,7 @@ use crate::acl::root_acl;
 use crate::acl::{self, AclError, AuthConfig, perm};
 use crate::cost;
 use crate::keeper::WriteRules;
-use crate::tree::owner::{NodeOwner, TTL_MS_MAX};
+use crate::tree::owner::{NodeOwner, TTL_MS_MAX, is_session};
 use crate::tree::{AclId, TreeView, is_acl, path as paths};
 use falconer_wire::code::Code;
 use falconer_wire::create_mode::CreateMode;
@@ -292,7 +292,7 @@ impl Preparer {
         if self.view_keyed(context, key, found.node.filter(|_| has_same_name)).is_some() {
             return Err(Code::NODE_EXISTS);
         }
-        if is_ephemeral(parent.owner) {
+        if is_session(parent.owner) {
             return Err(Code::NO_CHILDREN_FOR_EPHEMERALS);
         }
         if create.mode.is_ephemeral() && self.exceeds_ephemeral_limit(context.state, context.session, 1, paths::weight(&path)) {
@@ -399,7 +399,7 @@ impl Preparer {
 
     /// Releases the node's quota usage.
     fn shrink(&mut self, context: &RequestContext<'_>, path: &str) {
-        if self.enforces_quotas(context) {
+        if self.enforces_quotas(context.state) {
             let bytes = self.view(context, path).map_or(0, |node| node.data_bytes as i64);
             self.grow(context, path, QuotaDelta { nodes: -1, bytes: -bytes });
         }
@@ -430,16 +430,16 @@ impl Preparer {
     }
 
     /// Returns whether any quota is enforced, which is rarely the case.
-    pub(crate) fn enforces_quotas(&self, context: &RequestContext<'_>) -> bool {
-        self.config.enforce_quota && context.state.has_quotas()
+    pub(crate) fn enforces_quotas(&self, state: &TreeView) -> bool {
+        self.config.enforce_quota && state.has_quotas()
     }
 
     fn check_quota(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) -> Result<(), Code> {
-        if self.enforces_quotas(context) { self.quotas.check(context, path, growth) } else { Ok(()) }
+        if self.enforces_quotas(context.state) { self.quotas.check(context, path, growth) } else { Ok(()) }
     }
 
     fn grow(&mut self, context: &RequestContext<'_>, path: &str, growth: QuotaDelta) {
-        if self.enforces_quotas(context) {
+        if self.enforces_quotas(context.state) {
             self.quotas.proposed(context, path, growth);
         }
     }
@@ -549,7 +549,7 @@ impl Preparer {
                 Some((last, children)) if last == parent => *children += 1,
                 _ => families.push((parent.to_owned(), 1)),
             }
-            if self.enforces_quotas(context) {
+            if self.enforces_quotas(context.state) {
                 freed.add(context.state, path, || self.view(context, path).map_or(0, |node| node.data_bytes));
             }
         };
@@ -600,11 +600,6 @@ fn proposed_acl(acl: &StoredAcl<'_>) -> AclView {
     let Some(list) = acl else { return AclView::Interned(AclId::OPEN) };
     let owned = list.iter().map(|a| Acl { perms: a.perms as i32, scheme: a.scheme.into(), id: a.id.into() });
     AclView::Proposed(Arc::from_iter(owned))
-}
-
-/// Returns whether an owner value is a session rather than a container or TTL marker.
-fn is_ephemeral(owner: i64) -> bool {
-    matches!(NodeOwner::of(owner), NodeOwner::Session(_))
 }
 
 /// Validates a create mode against its opcode: TTL nodes need createTTL and the feature enabled, and their TTL must be in range.

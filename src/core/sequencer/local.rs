@@ -11,7 +11,7 @@ use crate::conn_id::ConnId;
 use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
 use crate::id_map::IdMap;
 use crate::tree::TreeView;
-use crate::tree::owner::NodeOwner;
+use crate::tree::owner::is_session;
 use crate::zab::RoleStatus;
 use crate::zookeeper;
 use falconer_auth::digest::same_secret;
@@ -277,7 +277,7 @@ impl Sequencer {
     /// Returns whether the request's server claims a local session that has not been upgraded in the meantime.
     pub(super) fn is_local(&self, submit: &SubmitRequest<'_>) -> bool {
         // A ZooKeeper learner can send any value as a session id.
-        let may_be_session = matches!(NodeOwner::of(submit.session), NodeOwner::Session(_));
+        let may_be_session = is_session(submit.session);
         submit.local.is_some()
             && may_be_session
             && self.leadership.leader().is_none_or(|leader| !leader.upgraded.contains_key(&submit.session))

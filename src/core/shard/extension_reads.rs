@@ -5,7 +5,7 @@ use super::reads::{ReadContext, ReadResult};
 use crate::cost;
 use crate::keeper::stat_matches;
 use crate::tree::NodeRef;
-use crate::tree::owner::NodeOwner;
+use crate::tree::owner::is_session;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildFilter, ChildrenPageRequest, ExtensionRequest};
@@ -138,7 +138,7 @@ impl ReadContext<'_> {
 }
 
 fn matches_filter(filter: ChildFilter, child: &NodeRef<'_>) -> bool {
-    let ephemeral = || matches!(NodeOwner::of(child.owner()), NodeOwner::Session(_));
+    let ephemeral = || is_session(child.owner());
     match filter {
         ChildFilter::All => true,
         ChildFilter::Persistent => !ephemeral(),

@@ -8,8 +8,8 @@
 use super::block::{NONE, NodeHeader};
 use super::digest::{PendingStats, StatItem};
 use super::heap::{Heap, HeapHandle};
-use super::nodes::{BUSY_PARENT_CHANGES, NodeExtra, NodeInit, NodeLocation, ROOT};
-use super::owner::NodeOwner;
+use super::nodes::{NodeExtra, NodeInit, NodeLocation, ROOT, makes_parent_busy};
+use super::owner::{NodeOwner, is_session};
 use super::path::HashedPath;
 use super::reap::ReapKey;
 use super::removal::Removal;
@@ -297,7 +297,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
             ArchivedOp::Error { code } => self.result(|_| OpResult::Error(code.to_native())),
             ArchivedOp::MultiError { codes } => codes.iter().for_each(|code| self.result(|_| OpResult::Error(code.to_native()))),
             ArchivedOp::CreateSession { timeout_ms, password } => {
-                if !matches!(NodeOwner::of(id), NodeOwner::Session(_)) || self.state.session(id).is_some() {
+                if !is_session(id) || self.state.session(id).is_some() {
                     return Err("session id is invalid or already in use");
                 }
                 self.put_session(id, &SessionRecord::new(timeout_ms.to_native(), *password, native(&txn.origin)));
@@ -407,7 +407,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     ) -> ApplyResult<NodeLocation> {
         let (hashed @ HashedPath { path, .. }, parent_path, name, key) = (target.node, target.parent.path, target.name(), target.key);
         let (parent, mut record) = self.parent_of_new(target)?;
-        let is_ephemeral = matches!(NodeOwner::of(owner), NodeOwner::Session(_));
+        let is_ephemeral = is_session(owner);
         if is_ephemeral {
             self.session(owner)?;
         }
@@ -419,7 +419,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let location =
             NodeLocation { handle: root.nodes.create(heap, &NodeInit { head, owner, name, data }, record.children, totals), key };
         root.data_bytes += (path.len() + data_bytes) as u64;
-        if parent_creates.is_multiple_of(BUSY_PARENT_CHANGES) {
+        if makes_parent_busy(parent_creates) {
             root.nodes.store_path(heap, record.node, parent_path);
         }
         if self.state.unindexed.is_open() {
@@ -485,7 +485,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let growth = self.state.replace_data(&mut location, path, &fields, data);
         self.state.digest_data(location, hashed, data);
         self.state.after_stat_change(location.handle, hashed);
-        if (version as u32).is_multiple_of(BUSY_PARENT_CHANGES) {
+        if makes_parent_busy(version as u32) {
             let (heap, root) = self.state.parts();
             root.nodes.store_path(heap, root.nodes.numbered(heap.mem(), fields.parent), path::parent(path).unwrap_or(path));
         }

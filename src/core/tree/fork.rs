@@ -5,7 +5,7 @@
 //! The results and the digest are those of applying all transactions in zxid order; only the memory layout differs.
 
 use super::heap::{HeapMerge, HeapTrunk};
-use super::nodes::BUSY_PARENT_CHANGES;
+use super::nodes::makes_parent_busy;
 use super::shared::ForkLog;
 use super::table::FreeNumbers;
 use super::view::TreeRoot;
@@ -100,10 +100,7 @@ impl TreeState {
         for change in txns.iter().flat_map(|txn| txn.changes()) {
             let (path, uses_parent) = match change {
                 ArchivedChange::Create { path, .. } | ArchivedChange::Delete { path, .. } => (Some(&**path), true),
-                // Such a version makes the parent store its path.
-                ArchivedChange::SetData { path, version, .. } => {
-                    (Some(&**path), (version.to_native() as u32).is_multiple_of(BUSY_PARENT_CHANGES))
-                }
+                ArchivedChange::SetData { path, version, .. } => (Some(&**path), makes_parent_busy(version.to_native() as u32)),
                 _ => (None, false),
             };
             if path.is_some_and(|path| path::is_within(path, "/zookeeper")) {

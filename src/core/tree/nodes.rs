@@ -31,6 +31,12 @@ const CACHED_PARENTS_MAX: u32 = if cfg!(test) { 2 } else { 8192 };
 /// Ancestors further up are shared by many nodes, and therefore cached.
 const PREFETCHED_LEVELS: usize = 3;
 
+/// Returns whether this count of a parent's creates, or this version of a child, makes the parent store its path.
+#[inline]
+pub(super) fn makes_parent_busy(changes: u32) -> bool {
+    changes.is_multiple_of(BUSY_PARENT_CHANGES)
+}
+
 /// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
 #[inline(always)]
 fn is_same(one: &[u8], other: &[u8]) -> bool {

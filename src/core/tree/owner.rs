@@ -41,6 +41,12 @@ impl NodeOwner {
     }
 }
 
+/// Returns whether the raw owner field names a session.
+#[inline]
+pub(crate) fn is_session(raw: i64) -> bool {
+    matches!(NodeOwner::of(raw), NodeOwner::Session(_))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -96,8 +96,10 @@ impl<'t> BatchApplier<'t> {
         if let Some(parallel) = parallel.filter(|_| recorder.is_none())
             && parallel.is_due(out.changes.capacity())
         {
-            let mut has_forked = false;
-            for run in txns.chunk_by(|previous, txn| is_forkable(previous) && is_forkable(txn) && !self.needs_view(Some(previous), txn)) {
+            let (mut has_forked, mut rest) = (false, &txns[..]);
+            while !rest.is_empty() {
+                let run;
+                (run, rest) = rest.split_at(self.run_len(rest));
                 match self.in_forks(state, run, &*parallel.workers, &mut out) {
                     Some(()) => has_forked = true,
                     None => self.in_order(state, run, None, &mut out),
@@ -123,6 +125,12 @@ impl<'t> BatchApplier<'t> {
     fn needs_view(&self, previous: Option<&ArchivedTxn<'_>>, txn: &ArchivedTxn<'_>) -> bool {
         let is_adjacent = |previous: &ArchivedTxn<'_>| self.is_own(previous) && follows_directly(&previous.origin, &txn.origin);
         is_behind_reads(txn) && self.is_own(txn) && !previous.is_some_and(is_adjacent)
+    }
+
+    /// Returns how many of the next transactions may be divided among forks, or 1.
+    fn run_len(&self, txns: &[&ArchivedTxn<'_>]) -> usize {
+        let joining = txns.windows(2).take_while(|pair| is_forkable(pair[1]) && !self.needs_view(Some(pair[0]), pair[1]));
+        if is_forkable(txns[0]) { 1 + joining.count() } else { 1 }
     }
 
     fn view_before(&self, state: &mut TreeState, previous: Option<&ArchivedTxn<'_>>, txn: &ArchivedTxn<'_>) -> Option<Arc<TreeView>> {

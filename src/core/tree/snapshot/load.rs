@@ -8,7 +8,7 @@ use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
 use crate::tree::block::{NONE, NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
 use crate::tree::nodes::ROOT;
-use crate::tree::owner::NodeOwner;
+use crate::tree::owner::is_session;
 use crate::tree::session::SessionRecord;
 use crate::tree::slab::SLOTS_MAX;
 use crate::tree::{AclId, TreeState, digest, path};
@@ -202,7 +202,7 @@ impl SnapshotLoader {
         let password = fields.array()?;
         let (conn, sequence, boot) = (fields.u64()?, fields.u32()?, fields.u32()?);
         let owner = Origin { conn, sequence, boot, server: fields.u16()?, shard: fields.u16()? };
-        if !matches!(NodeOwner::of(id), NodeOwner::Session(_)) || self.state.session(id).is_some() {
+        if !is_session(id) || self.state.session(id).is_some() {
             return Err("session id is invalid or duplicated");
         }
         let (heap, root) = self.state.parts();
