@@ -464,11 +464,10 @@ impl World {
             return;
         }
         self.version_led = version;
-        let behind = self.invariants.ensemble().servers().find(|member| self.reads(*member) < version);
-        assert!(
-            behind.is_none() || self.plan.founded && self.invariants.batches_committed() == 0,
-            "V2: server {server} leads with version {version}, which server {behind:?} does not read"
-        );
+        // A bootstrap waits for no observer, and in a declared ensemble only for a majority.
+        let may_be_absent = |member: u16| self.invariants.batches_committed() == 0 && (self.plan.founded || member > self.plan.voters);
+        let behind = self.invariants.ensemble().servers().find(|member| self.reads(*member) < version && !may_be_absent(*member));
+        assert!(behind.is_none(), "V2: server {server} leads with version {version}, which server {behind:?} does not read");
     }
 
     /// Asserts that states with equal zxids have equal digests, unless a flipped bit has changed one (B4).

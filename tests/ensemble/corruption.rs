@@ -6,6 +6,7 @@ use crate::process::SERVING;
 use crate::process::ensemble::{Ensemble, EnsembleSpec};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ const SNAPSHOT_TXNS: u64 = 150;
 
 const BLOCK: u64 = 4096;
 const LOCAL_HEADER: u64 = 64;
+const BATCH_HEADER: u64 = 128;
 /// Minimum size in bytes of a file that has contents to corrupt.
 const CONTENT_BYTES_MIN: u64 = 100;
 
@@ -197,12 +199,19 @@ pub(crate) fn inject_random_corruption(dir: &Path, random: &mut SmallRng) -> Opt
     Some(what)
 }
 
-/// Flips a bit in an entry of the newest segment. Avoids the last entries, which no later frame proves durable.
-pub(crate) fn flip_some_entry(dir: &Path, number: usize) {
-    let (path, frames, _) = newest_segment(dir);
-    if frames.len() > 8 {
-        let at = frames[number % (frames.len() - 4)];
-        Corruption { dir: dir.to_owned(), overwritten: Vec::new(), removed: None }.flip(&path, at + LOCAL_HEADER + 50);
+/// Flips a bit in a different entry of each newest segment. Avoids the last entries, which no later frame proves durable.
+pub(crate) fn flip_different_entries(dirs: impl Iterator<Item = PathBuf>, first: usize) {
+    let mut flipped = BTreeSet::new();
+    for dir in dirs {
+        let (path, frames, _) = newest_segment(&dir);
+        if frames.len() > 8 {
+            // The logs differ in length and layout, so only its header identifies an entry.
+            let (file, durable) = (open(&path), &frames[..frames.len() - 4]);
+            let header = |at: u64| Vec::from_iter((0..BATCH_HEADER).step_by(8).map(|word| number::<8>(&file, at + LOCAL_HEADER + word)));
+            let at = durable.iter().cycle().skip(first).take(durable.len()).find(|at| flipped.insert(header(**at)));
+            let at = at.expect("there are no more servers than entries");
+            Corruption { dir, overwritten: Vec::new(), removed: None }.flip(&path, at + LOCAL_HEADER + 50);
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! again, so that the ensemble can always recover.
 
 use crate::campaign;
-use crate::corruption::{flip_some_entry, inject_random_corruption};
+use crate::corruption::{flip_different_entries, inject_random_corruption};
 use crate::load::Load;
 use crate::process::data_dir;
 use crate::process::ensemble::{Ensemble, EnsembleSpec};
@@ -71,8 +71,7 @@ async fn one_fault(random: &mut SmallRng, ensemble: &mut Ensemble, volumes: &[Vo
         }
         4 => {
             ids.iter().for_each(|id| ensemble.kill(*id));
-            let first = random.random_range(0..1000);
-            ids.iter().for_each(|id| flip_some_entry(&ensemble.data_dir(*id), first + usize::from(*id)));
+            flip_different_entries(ids.iter().map(|id| ensemble.data_dir(*id)), random.random_range(0..1000));
             ids.iter().for_each(|id| ensemble.launch(*id));
             "a different corrupt entry in every log".into()
         }
