@@ -9,7 +9,8 @@
 //! | [`falconer_client`] | Client session and feed consumer | wire, auth |
 //! | `falconer_host` | CPU topology, process limits, disk probe | wire |
 //! | [`falconer_core`] | Deterministic state machines: shard, sequencer, tree, log, ZAB | wire, auth |
-//! | [`falconer_runtime`] | Event loops, configuration, HTTP, metrics, logging | core, client, host |
+//! | `falconer_config` | Settings, their file formats, thread placement | core, client, host |
+//! | [`falconer_runtime`] | Event loops, HTTP, metrics, logging | config |
 //! | [`falconer_cli`] | Commands | runtime |
 //! | [`falconer_sim`] | Deterministic simulator | core |
 

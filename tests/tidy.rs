@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Source directories whose top-level modules must not import each other in cycles.
-const ACYCLIC: &[&str] = &["src/auth/", "src/cli/", "src/client/", "src/core/", "src/host/", "src/runtime/", "src/wire/", "loadgen/src/"];
+const ACYCLIC: &[&str] =
+    &["src/auth/", "src/cli/", "src/client/", "src/config/", "src/core/", "src/host/", "src/runtime/", "src/wire/", "loadgen/src/"];
 
 /// Code that uses no clock, file, socket, thread or random source.
 const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];

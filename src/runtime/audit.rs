@@ -5,7 +5,7 @@
 
 use crate::admin::date::log_date;
 use crate::admin::escape::Lines;
-use crate::os::user::{own_uid, user_name};
+use falconer_host::user::{own_uid, user_name};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};

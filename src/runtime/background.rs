@@ -2,14 +2,14 @@
 //!
 //! Results are posted to the requesting core. A fatal disk error ends the process.
 
-use crate::admin::threads::{APPLY_THREAD, helper_name};
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::placement::ThreadPlacement;
 use crate::workers::WorkerPool;
+use falconer_config::placement::ThreadPlacement;
+use falconer_config::thread_names::{APPLY_THREAD, helper_name};
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
@@ -79,9 +79,9 @@ fn spawn(
     server: Arc<ServerShared>,
 ) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
     let (sender, tasks) = mpsc::channel();
-    let (apply, mut worker) = (placement.apply.filter(|_| lane == TaskLane::Tree), LaneWorker::new(disk));
-    if apply.is_some() && !placement.helpers.is_empty() {
-        let helpers = placement.helpers.iter().enumerate().map(|(index, &cpu)| (helper_name(index), move || pin(cpu)));
+    let (apply, mut worker) = (placement.apply().filter(|_| lane == TaskLane::Tree), LaneWorker::new(disk));
+    if apply.is_some() && !placement.helpers().is_empty() {
+        let helpers = placement.helpers().iter().enumerate().map(|(index, &cpu)| (helper_name(index), move || pin(cpu)));
         worker.set_apply_workers(Box::new(WorkerPool::start(helpers)?));
     }
     let name = if apply.is_some() { APPLY_THREAD } else { lane.name() };

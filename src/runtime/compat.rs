@@ -4,7 +4,6 @@ use crate::admin::ServerStats;
 use crate::admin::web::Page;
 use crate::channel::commit_ring::CommitReader;
 use crate::channel::mesh::{ByteConsumer, SlotConsumer};
-use crate::config::{Config, SaslConfig};
 use crate::os::files::{FileDisk, FilesError};
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::PeerConnector;
@@ -14,7 +13,6 @@ use std::path::PathBuf;
 
 falconer_core::renamed! {
     ByteConsumer::has_news(self: &Self) -> bool => has_pending;
-    Config::admits_nobody_unknown(self: &Self) -> bool => requires_authentication;
     FileDisk::has_set_aside(self: &Self) -> bool => has_quarantine;
     FileDisk::is_half_set_aside(self: &Self) -> bool => is_quarantine_pending;
     FileDisk::is_said_to_be_new(self: &Self) -> bool => has_initialize_file;
@@ -23,7 +21,6 @@ falconer_core::renamed! {
     Page::changes_figures(self: &Self) -> bool => resets_stats;
     PeerConnector::judge_again(self: &Self, peer: u16, channel: &PeerTlsSession) -> Result<(), BadCertificate> => reverify;
     PeerLinkDriver::has_news(self: &Self) -> bool => has_pending;
-    SaslConfig::has_somebody(self: &Self) -> bool => has_users;
     ServerStats::why_not_ready(self: &Self) -> Option<String> => not_ready_reason;
     Uring::give_back(self: &mut Self, data: ReceivedBuffer) => recycle;
 }

@@ -17,7 +17,6 @@ mod background;
 mod certificates;
 mod channel;
 mod compat;
-pub mod config;
 mod control;
 mod core_config;
 mod core_thread;
@@ -31,7 +30,6 @@ pub mod logging;
 mod membership_file;
 pub mod os;
 mod peer;
-mod placement;
 mod preload;
 mod probe;
 mod progress;
@@ -48,6 +46,8 @@ pub mod workers;
 mod zk_learners;
 
 pub use channel::{commit_ring, mesh};
+pub use falconer_config as config;
+pub use falconer_config::placement::ThreadPlacement;
 pub use lifecycle::StartError;
 #[doc(hidden)]
 pub use os::machine::Machine;
@@ -56,7 +56,6 @@ pub use os::sys::{
 };
 pub use os::topology::CpuTopology;
 pub use peer::{driver as peers, links};
-pub use placement::ThreadPlacement;
 pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]

@@ -11,8 +11,8 @@
 
 use crate::config::{Config, ExtraConfig, LimitsConfig};
 use crate::os::{memory, sys};
-use crate::placement::ThreadPlacement;
 use crate::probe::RING_LOCKED_BYTES;
+use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::{ChangeFileLimits, FeedConfig};
 use falconer_core::sequencer::SequencerQueueLimits;
 use falconer_wire::limits::{

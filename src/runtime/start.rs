@@ -31,13 +31,13 @@ use crate::os::memory;
 use crate::os::readiness;
 use crate::os::sys;
 use crate::peer::links::{DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState, SharedPeerCredentials};
-use crate::placement::ThreadPlacement;
 use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
 use crate::progress::LoadProgress;
 use crate::resources::{ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
+use falconer_config::placement::ThreadPlacement;
 use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline;
@@ -320,8 +320,8 @@ impl RunningServer {
                 budgets: budgets.clone(),
                 progress: progress.clone(),
                 milestones: sender.clone(),
-                has_apply_stage: placements.apply.is_some(),
-                has_apply_helpers: !placements.helpers.is_empty(),
+                has_apply_stage: placements.apply().is_some(),
+                has_apply_helpers: !placements.helpers().is_empty(),
                 log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus() } else { Vec::new() },
             };
             cores.push(spawn(args, placements.cores()[core])?);

@@ -2,8 +2,8 @@
 //!
 //! Each response is a pure function of [`ServerStats`]. The runtime applies a command's side effects before the response is built.
 
-use super::rights::Right::{self, Backup, Metrics, Operator, Paths, Reset, Restore, Status};
 use super::{ConnectionStats, EnsembleSettings, ReplicationStats, ServerMode, ServerStats, VERSION, membership, metrics};
+use falconer_config::rights::Right::{self, Backup, Metrics, Operator, Paths, Reset, Restore, Status};
 use falconer_core::timing::SizeStats;
 use falconer_wire::zxid::Zxid;
 use serde_json::{Map, Value, json};

@@ -2,9 +2,11 @@
 //!
 //! The output matches ZooKeeper's byte for byte, including the whitelist error, because scripts and dashboards parse it.
 
+pub(crate) use falconer_config::fourletter::{COMMANDS, PEER_STATUS};
+pub use falconer_config::fourletter::{STATUS, Whitelist};
+
 use super::escape::Lines;
 use super::metrics::{self, java_double};
-use super::rights::Right;
 use super::sessions::MemberSessions;
 use super::status::ServerStatus;
 use super::{ConnectionStats, ServerStats, SessionStats, VERSION, dump, keeper};
@@ -12,46 +14,8 @@ use falconer_core::keeper::{API_VERSION, KeeperProfile};
 use serde::Serialize;
 use std::fmt::{self, Write};
 
-/// Every command with the right that it needs. The position is the command's bit in a [`Whitelist`]; the status commands have
-/// none and come last.
-pub(crate) const COMMANDS: [(&[u8; 4], Right); 27] = [
-    (b"conf", Right::Status),
-    (b"cons", Right::Status),
-    (b"crst", Right::Reset),
-    (b"dirs", Right::Status),
-    (b"dump", Right::Paths),
-    (b"envi", Right::Status),
-    (b"gtmk", Right::Status),
-    (b"hash", Right::Status),
-    (b"isro", Right::Probe),
-    (b"mntr", Right::Metrics),
-    (b"ruok", Right::Probe),
-    (b"srst", Right::Reset),
-    (b"srvr", Right::Status),
-    (b"stat", Right::Status),
-    (b"stmk", Right::Reset),
-    (b"wchc", Right::Paths),
-    (b"wchp", Right::Paths),
-    (b"wchs", Right::Status),
-    (b"whis", Right::Status),
-    (b"wnod", Right::Paths),
-    (b"wses", Right::Paths),
-    (b"wtop", Right::Paths),
-    (b"apiv", Right::Status),
-    (b"ftfl", Right::Status),
-    (b"lgif", Right::Status),
-    (&STATUS, Right::Status),
-    (&PEER_STATUS, Right::Status),
-];
-
 /// ZooKeeper's default trace mask. The mask is stored and reported but has no effect.
 pub const TRACE_MASK: i64 = 0x132;
-
-/// Returns the server's status as JSON, for `falconer status`. Always allowed; see [`super::status`].
-pub const STATUS: [u8; 4] = *b"stts";
-
-/// Returns the status of each connected peer as JSON, collected over the peer links. Always allowed.
-pub(crate) const PEER_STATUS: [u8; 4] = *b"stps";
 
 /// Returns the heaviest addresses, sessions and paths as JSON.
 pub const TOP: [u8; 4] = *b"wtop";
@@ -67,9 +31,6 @@ pub const WATCHERS: [u8; 4] = *b"wnod";
 
 /// Commands that servers send each other for the console. Clients need the whitelist for them.
 pub const OWN: [[u8; 4]; 4] = [HISTORY, SESSIONS, TOP, WATCHERS];
-
-/// Commands allowed regardless of the whitelist. ZooKeeper's own scripts depend on `srvr`.
-const ALWAYS_ALLOWED: [[u8; 4]; 3] = [*b"srvr", STATUS, PEER_STATUS];
 
 /// Returns the length of the argument that follows `word`. `rest` is the input received after it so far; the length can grow as more
 /// arrives. Returns `None` if `word` is not a command, in which case it is the length prefix of a handshake.
@@ -93,77 +54,6 @@ pub fn path_of(argument: &[u8]) -> &str {
     argument.get(2..).and_then(|path| std::str::from_utf8(path).ok()).unwrap_or_default()
 }
 
-fn text(word: &[u8; 4]) -> &str {
-    std::str::from_utf8(word).expect("commands are ASCII")
-}
-
-/// The enabled commands. As in ZooKeeper, the default is `srvr` only.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Whitelist {
-    /// All commands.
-    All,
-    /// Bit n enables the n-th command in alphabetical order, with Keeper's commands after the others.
-    Some(u32),
-}
-
-impl Default for Whitelist {
-    fn default() -> Whitelist {
-        Whitelist::parse("srvr").expect("srvr is a command")
-    }
-}
-
-impl Whitelist {
-    /// Parses `*` or a comma-separated list of commands. Returns `None` if a command is unknown.
-    pub fn parse(list: &str) -> Option<Whitelist> {
-        let mut bits = 0;
-        for word in list.split(',').map(str::trim).filter(|word| !word.is_empty()) {
-            if word == "*" {
-                return Some(Whitelist::All);
-            }
-            bits |= 1 << Whitelist::All.words().position(|known| text(known) == word)?;
-        }
-        Some(Whitelist::Some(bits))
-    }
-
-    /// Returns this whitelist with `word` added.
-    pub fn with(self, word: [u8; 4]) -> Whitelist {
-        let bit = COMMANDS.iter().position(|(known, _)| **known == word).expect("known command");
-        if let Whitelist::Some(bits) = self { Whitelist::Some(bits | 1 << bit) } else { Whitelist::All }
-    }
-
-    /// Returns the whitelist that applies while clients must authenticate: `*` does not include the commands that print paths.
-    pub(crate) fn with_enforced_authentication(self) -> Whitelist {
-        let without_paths = COMMANDS.iter().enumerate().filter(|(_, (_, right))| *right != Right::Paths).map(|(n, _)| 1 << n).sum();
-        if self == Whitelist::All { Whitelist::Some(without_paths) } else { self }
-    }
-
-    /// Returns true if the command is enabled.
-    pub fn allows(self, word: [u8; 4]) -> bool {
-        ALWAYS_ALLOWED.contains(&word) || self.words().any(|known| *known == word)
-    }
-
-    fn words(self) -> impl Iterator<Item = &'static [u8; 4]> {
-        let bits = match self {
-            Whitelist::All => u32::MAX,
-            Whitelist::Some(bits) => bits,
-        };
-        COMMANDS
-            .iter()
-            .enumerate()
-            .filter(move |(n, (word, _))| bits >> n & 1 == 1 && ![STATUS, PEER_STATUS].contains(*word))
-            .map(|(_, (word, _))| *word)
-    }
-}
-
-impl fmt::Display for Whitelist {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Whitelist::All => f.write_str("*"),
-            Whitelist::Some(_) => f.write_str(&self.words().map(text).collect::<Vec<_>>().join(", ")),
-        }
-    }
-}
-
 /// Returns the response to a command that [`argument_bytes`] recognizes. The caller has already applied the side effects of `crst`, `srst`
 /// and `stmk`.
 pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String {
@@ -173,7 +63,7 @@ pub fn answer(word: [u8; 4], allowed: Whitelist, stats: &ServerStats) -> String 
 /// Like [`answer`], with the features that `ftfl` reports.
 pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats, profile: &KeeperProfile) -> String {
     if !allowed.allows(word) {
-        return format!("{} is not executed because it is not in the whitelist.\n", text(&word));
+        return format!("{} is not executed because it is not in the whitelist.\n", String::from_utf8_lossy(&word));
     }
     let mut out = Lines::default();
     match &word {

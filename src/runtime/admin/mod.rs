@@ -18,7 +18,6 @@ pub mod membership;
 mod metric_help;
 pub mod metrics;
 pub(crate) mod node_history;
-pub(crate) mod rights;
 pub mod sessions;
 pub mod status;
 #[doc(hidden)]
@@ -29,6 +28,8 @@ pub mod top;
 pub mod web;
 
 pub use falconer_core::timing::Latency;
+
+pub use falconer_config::reported::{EnsembleSettings, ReportedSettings};
 
 use api::NodeWatchers;
 use falconer_core::shard::EnsembleAuthCounts;
@@ -406,39 +407,6 @@ pub struct SessionStats {
     pub last_response_ms: u64,
     pub last_latency_ms: u64,
     pub latency: Latency,
-}
-
-/// The settings that admin commands report.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ReportedSettings {
-    pub client_port: Option<u16>,
-    /// The TLS-only client port.
-    pub secure_client_port: Option<u16>,
-    pub data_dir: String,
-    pub log_dir: String,
-    pub tick_time_ms: u32,
-    pub connections_per_address_max: u32,
-    pub session_timeout_ms_min: u32,
-    pub session_timeout_ms_max: u32,
-    pub backlog: u32,
-    pub server_id: u16,
-    /// `None` for a standalone server.
-    pub ensemble: Option<EnsembleSettings>,
-    /// All settings as TOML, without secrets.
-    pub text: String,
-}
-
-/// The ensemble settings that admin commands report.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct EnsembleSettings {
-    pub init_limit_ticks: u32,
-    pub sync_limit_ticks: u32,
-    pub peer_port: u16,
-    pub is_observer: bool,
-    /// Number of voting members.
-    pub voters: u64,
-    /// The text of `/zookeeper/config`.
-    pub membership: String,
 }
 
 /// The host and user that the server runs under.

@@ -1,25 +1,10 @@
-//! The names and the load of a server's threads, for the metrics, `falconer top` and the console.
+//! The load of a server's threads, for the metrics, `falconer top` and the console.
 
 use super::top::Top;
 use super::{ResourceStats, ServerStats};
+use falconer_config::thread_names::{APPLY_THREAD, PIPELINE_THREAD, shard_name};
 use falconer_wire::limits::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
-
-pub(crate) const PIPELINE_THREAD: &str = "pipeline";
-pub(crate) const APPLY_THREAD: &str = "apply";
-
-/// Returns the thread name of event loop `core` in a server with `shards` shards.
-pub(crate) fn thread_name(core: usize, shards: usize) -> String {
-    if core < shards { shard_name(core) } else { PIPELINE_THREAD.into() }
-}
-
-pub(crate) fn helper_name(index: usize) -> String {
-    format!("{APPLY_THREAD}-{}", index + 1)
-}
-
-fn shard_name(shard: usize) -> String {
-    format!("shard-{shard}")
-}
 
 /// The load of a shard, the pipeline or the apply stage.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

@@ -7,7 +7,6 @@
 //!
 //! The loop never awaits. It owns its thread until it exits, and blocks in its I/O ring when idle.
 
-use crate::admin::threads::thread_name;
 use crate::config::TuningConfig;
 use crate::control::{CoreMessage, ServerShared};
 use crate::event_loop::pipeline::PipelineDriver;
@@ -16,6 +15,7 @@ use crate::event_loop::wake_window::WakeWindow;
 use crate::os::sys;
 use crate::ring::{EVENTS_MAX, IoEvent, IoRing};
 use crate::thread_load::PollTime;
+use falconer_config::thread_names::thread_name;
 use falconer_core::pipeline::ClockReading;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,7 +5,6 @@ pub(crate) mod listener;
 pub(crate) mod memory;
 pub(crate) mod readiness;
 pub(crate) mod sys;
-pub(crate) mod user;
 
 pub(crate) use falconer_host::{cgroup, machine, topology};
 pub use listener::bind_tcp;

@@ -3,13 +3,13 @@
 use super::listener::Connection;
 use super::{HttpState, Outcome};
 use crate::admin::commands;
-use crate::admin::rights::Right;
 use crate::admin::web::{self, HttpResponse};
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::Method;
 use axum::http::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use axum::http::request::Parts;
+use falconer_config::rights::Right;
 use falconer_core::acl::identities::Identities;
 use falconer_core::acl::{perm, permits};
 use falconer_core::tree::path;

@@ -2,11 +2,11 @@
 
 use super::guard::Call;
 use super::{Outcome, unblock};
-use crate::admin::rights::Right;
 use crate::admin::web::{HttpResponse, Page};
 use crate::admin::{commands, keeper};
 use crate::control::CoreMessage;
 use crate::logging;
+use falconer_config::rights::Right;
 use std::time::Duration;
 use tokio::sync::oneshot;
 

@@ -1,0 +1,141 @@
+//! A configuration that is being loaded: its values, the source of each, and the warnings so far.
+
+use crate::ensemble::{ListedMember, MembershipPath};
+use crate::error::{ConfigError, ConfigLocation};
+use crate::protections::Protection;
+use crate::setting::{RawSettingValue, Setting};
+use crate::settings::SETTINGS;
+use crate::{Config, ExtraConfig};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A configuration that is being loaded.
+pub(crate) struct ConfigBuilder {
+    pub(crate) config: Config,
+    pub(crate) extra: ExtraConfig,
+    pub(crate) set_at: BTreeMap<&'static str, ConfigLocation>,
+    /// Keys set by the file or by flags, as opposed to the profile.
+    pub(crate) explicit_keys: BTreeSet<&'static str>,
+    pub(crate) listed: Vec<ListedMember>,
+    /// Whether `peerType` declares an observer, and its location.
+    pub(crate) role: Option<(bool, ConfigLocation)>,
+    pub(crate) membership_path: Option<MembershipPath>,
+    /// Protections that ZooKeeper keys without a setting request, each with the first such key and its location.
+    requests: BTreeMap<Protection, String>,
+    /// See [`LoadOptions::strict`](super::LoadOptions::strict).
+    pub(crate) strict: bool,
+    /// See [`LoadOptions::has_peers`](super::LoadOptions::has_peers).
+    pub(crate) has_peers: bool,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl ConfigBuilder {
+    pub(crate) fn new(config: Config) -> ConfigBuilder {
+        ConfigBuilder {
+            config,
+            extra: ExtraConfig::default(),
+            set_at: BTreeMap::new(),
+            explicit_keys: BTreeSet::new(),
+            listed: Vec::new(),
+            role: None,
+            membership_path: None,
+            requests: BTreeMap::new(),
+            strict: false,
+            has_peers: false,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Stores one value. `key` and `shown` are the key and value as the user wrote them, for error messages.
+    pub(crate) fn set(
+        &mut self,
+        setting: &'static Setting,
+        given: &RawSettingValue<'_>,
+        key: &str,
+        shown: &str,
+        place: ConfigLocation,
+    ) -> Result<(), ConfigError> {
+        let before = setting.to_toml_value(&self.config, &self.extra);
+        if !setting.set(&mut self.config, &mut self.extra, given) {
+            let value = if setting.is_secret() { "(not shown)" } else { shown };
+            return Err(ConfigError::BadValue { place, key: key.into(), value: value.into(), allowed: setting.allowed() });
+        }
+        if let (Some(ConfigLocation::Flag(variable)), ConfigLocation::Line { .. }) = (self.set_at.get(setting.key), &place)
+            && before != setting.to_toml_value(&self.config, &self.extra)
+        {
+            self.warn(format!("{variable}: {}: no effect, overridden by {place}", setting.key));
+        }
+        self.set_at.insert(setting.key, place);
+        self.explicit_keys.insert(setting.key);
+        Ok(())
+    }
+
+    /// Stores a value for the TOML key `key`, which the user wrote as `written`.
+    pub(crate) fn set_key(&mut self, key: &str, value: &str, written: &str, place: ConfigLocation) -> Result<(), ConfigError> {
+        let setting = SETTINGS.iter().find(|setting| setting.key == key).expect("a key of the table");
+        self.set(setting, &RawSettingValue::Plain(value), written, value, place)
+    }
+
+    /// Whether the file or a flag sets `key`.
+    pub(crate) fn is_set(&self, key: &str) -> bool {
+        self.explicit_keys.contains(key)
+    }
+
+    /// Whether any source, including the profile, sets `key`.
+    pub(crate) fn has_source(&self, key: &str) -> bool {
+        self.set_at.contains_key(key)
+    }
+
+    pub(crate) fn warn(&mut self, text: String) {
+        self.warnings.push(text);
+    }
+
+    /// Reports a mistake that ZooKeeper tolerates: as a warning that ends with `consequence`, or in strict mode as an error.
+    pub(crate) fn tolerate(&mut self, error: ConfigError, consequence: &str) -> Result<(), ConfigError> {
+        if self.strict {
+            return Err(error);
+        }
+        self.warn(format!("{error} ({consequence})"));
+        Ok(())
+    }
+
+    /// Records that `key`, which includes its location, requests a protection.
+    pub(crate) fn request(&mut self, protection: Protection, key: String) {
+        self.requests.entry(protection).or_insert(key);
+    }
+
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (Protection, String)> {
+        self.requests.iter().map(|(protection, key)| (*protection, key.clone()))
+    }
+
+    /// Sets the servers listed in the file.
+    pub(crate) fn set_servers(&mut self, listed: Vec<ListedMember>) {
+        self.listed = listed;
+    }
+
+    /// Whether any listed server has a client port.
+    pub(crate) fn lists_client_port(&self) -> bool {
+        self.listed.iter().any(|member| member.server.client_port.is_some())
+    }
+
+    /// Returns the configuration as loaded so far.
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn config_mut(&mut self) -> &mut Config {
+        &mut self.config
+    }
+
+    /// Records the role that `peerType` declares, to compare it with the membership.
+    pub(crate) fn expect_role(&mut self, observer: bool, place: ConfigLocation) {
+        self.role = Some((observer, place));
+    }
+
+    /// Formats a key with its source, for messages.
+    pub(crate) fn describe_key(&self, key: &str) -> String {
+        match self.set_at.get(key) {
+            Some(place) => format!("{place}: {key}"),
+            None => format!("{key} (by default)"),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The settings that [`Config`] has no field for. Programs construct that type, so it cannot grow, and newer settings go here.
+
+use crate::Config;
+use crate::keeper::KeeperFiles;
+use falconer_core::keeper::{KeeperProfile, WriteRules};
+
+/// The result of [`load_full`](super::load_full).
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct FullConfig {
+    pub config: Config,
+    pub extra: ExtraConfig,
+    /// Warnings for the operator, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// The settings outside [`Config`].
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct ExtraConfig {
+    pub apply_threads: usize,
+    pub is_feed_enabled: bool,
+    pub keeper: KeeperConfig,
+}
+
+/// The `keeper` section.
+#[derive(Clone, Debug)]
+pub struct KeeperConfig {
+    pub enabled: bool,
+    pub availability_zone: Option<String>,
+    /// 0: disabled.
+    pub control_port: u16,
+    pub ready_path: String,
+    pub metrics_path: String,
+    /// Set if the configuration is in Keeper's format.
+    pub files: Option<KeeperFiles>,
+}
+
+impl Default for ExtraConfig {
+    fn default() -> ExtraConfig {
+        let (ready_path, metrics_path) = ("/ready".into(), "/metrics".into());
+        let keeper = KeeperConfig { enabled: false, availability_zone: None, control_port: 0, ready_path, metrics_path, files: None };
+        ExtraConfig { apply_threads: 1, is_feed_enabled: true, keeper }
+    }
+}
+
+impl KeeperConfig {
+    pub fn profile(&self, config: &Config) -> KeeperProfile {
+        KeeperProfile {
+            rules: if self.enabled { WriteRules::keeper(config.client.frame_bytes_max) } else { WriteRules::default() },
+            has_ttl_nodes: config.features.extended_types,
+            availability_zone: self.availability_zone.clone(),
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Applies the configuration sources in order of precedence. Warnings are returned to the caller, not printed.
+
+use crate::builder::ConfigBuilder;
+use crate::ensemble::MembershipPath;
+use crate::error::{ConfigError, ConfigLocation};
+use crate::keeper::{self, KeeperFiles};
+use crate::secret::Password;
+use crate::text_file::{is_toml, read};
+use crate::zoo::{self, Property};
+use crate::{Config, ExtraConfig, FullConfig, system_properties, toml_file};
+use std::path::{Path, PathBuf};
+
+/// Built-in profiles.
+const PROFILES: [(&str, &str); 5] = [
+    ("default", include_str!("profiles/default.toml")),
+    ("throughput", include_str!("profiles/throughput.toml")),
+    ("latency", include_str!("profiles/latency.toml")),
+    ("small", include_str!("profiles/small.toml")),
+    ("paranoid", include_str!("profiles/paranoid.toml")),
+];
+
+/// Configuration sources, in increasing order of precedence.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigSources {
+    /// The name of a built-in profile, or a TOML file.
+    pub profile: Option<String>,
+    /// A TOML file or a zoo.cfg, which [`is_toml`] tells apart, or ClickHouse Keeper's XML or YAML.
+    pub file: Option<PathBuf>,
+    pub flags: Vec<SettingFlag>,
+}
+
+/// A setting given on the command line.
+#[derive(Clone, Debug)]
+pub struct SettingFlag {
+    /// The flag as typed, such as `--client-port`.
+    pub name: &'static str,
+    /// The setting's key, such as `client.port`.
+    pub key: &'static str,
+    pub value: String,
+}
+
+/// The result of [`load`].
+#[derive(Debug)]
+pub struct LoadedConfig {
+    pub config: Config,
+    /// Warnings for the operator, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// Inputs of [`load_with`] other than the sources.
+#[derive(Clone, Debug, Default)]
+pub struct LoadOptions {
+    /// The `key=value` of each `-D` flag.
+    pub properties: Vec<Password>,
+    /// Whether unknown keys and invalid values are errors even where ZooKeeper tolerates them.
+    pub strict: bool,
+    /// The server's data says that it has peers, so a list with only this server does not make it standalone.
+    pub has_peers: bool,
+}
+
+/// Reads all sources and the system properties in the environment, and validates the result.
+pub fn load(sources: &ConfigSources) -> Result<LoadedConfig, ConfigError> {
+    load_with(sources, &LoadOptions::default())
+}
+
+/// Like [`load`], with `options`.
+pub fn load_with(sources: &ConfigSources, options: &LoadOptions) -> Result<LoadedConfig, ConfigError> {
+    load_full(sources, options).map(LoadedConfig::from)
+}
+
+impl From<FullConfig> for LoadedConfig {
+    /// Warns of each setting that is lost.
+    fn from(FullConfig { config, extra, mut warnings }: FullConfig) -> LoadedConfig {
+        let lost = config.changed_settings_with(Some(&extra), &config, Some(&ExtraConfig::default()));
+        warnings.extend(lost.into_iter().map(|key| format!("{key} takes effect only in a server that the falconer command runs")));
+        LoadedConfig { config, warnings }
+    }
+}
+
+/// Like [`load_with`], and also returns the settings that [`Config`] has no field for.
+pub fn load_full(sources: &ConfigSources, options: &LoadOptions) -> Result<FullConfig, ConfigError> {
+    let file = match &sources.file {
+        Some(path) => Some((path.as_path(), read(path)?)),
+        None => None,
+    };
+    let is_keeper = file.as_ref().is_some_and(|(path, text)| KeeperFiles::recognizes(path, text));
+    let zoo_cfg = file.as_ref().filter(|(path, text)| !is_keeper && !is_toml(path, text));
+    let mut builder = ConfigBuilder::new(match zoo_cfg {
+        Some(_) => Config::zookeeper(),
+        None if is_keeper => Config::keeper(),
+        None => Config::falconer(),
+    });
+    builder.extra.keeper.enabled = is_keeper;
+    (builder.strict, builder.has_peers) = (options.strict, options.has_peers);
+    if let Some(profile) = &sources.profile {
+        apply_profile(profile, &mut builder)?;
+        builder.explicit_keys.clear();
+    }
+    builder.membership_path = sources.file.as_ref().map(|file| MembershipPath::Sidecar(file.with_added_extension("members")));
+    let mut properties = system_properties::from_environment(zoo_cfg.and_then(|(path, _)| path.parent()), &mut builder)?;
+    let mut command_line = system_properties::from_command_line(&options.properties);
+    if let Some((path, text)) = zoo_cfg {
+        properties.append(&mut command_line);
+        properties.extend(zoo::file_properties(text, path));
+    }
+    zoo::apply(&properties, &mut builder)?;
+    if zoo_cfg.is_some() || properties.iter().any(|property| property.key.contains("ssl.quorum.")) {
+        zoo::resolve_quorum_certificates(&mut builder);
+    }
+    match &file {
+        Some(_) if zoo_cfg.is_some() => zoo::apply_tls_port_defaults(&mut builder),
+        Some((path, _)) if is_keeper => keeper::apply(path, &mut builder)?,
+        Some((path, text)) => toml_file::apply(text, path, &mut builder)?,
+        None => {}
+    }
+    // Without a zoo.cfg, `-D` overrides the file like any other flag.
+    zoo::apply(&command_line, &mut builder)?;
+    for flag in &sources.flags {
+        builder.set_key(flag.key, &flag.value, flag.key, ConfigLocation::Flag(flag.name))?;
+    }
+    if let Some((path, _)) = zoo_cfg.filter(|_| !builder.is_set("data.dir")) {
+        return Err(ConfigError::Relation(format!("{}: dataDir is missing", path.display())));
+    }
+    if is_keeper {
+        keeper::finish(&mut builder);
+    }
+    builder.finish(&properties.iter().chain(&command_line).filter_map(Property::as_system_property).collect())
+}
+
+fn apply_profile(name: &str, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
+    if let Some((_, text)) = PROFILES.iter().find(|(known, _)| *known == name) {
+        return toml_file::apply(text, Path::new(&format!("profile {name}")), builder);
+    }
+    let path = Path::new(name);
+    if !path.is_file() {
+        let known = PROFILES.map(|(known, _)| known).join(", ");
+        return Err(ConfigError::NoProfile { name: name.into(), known });
+    }
+    toml_file::apply(&read(path)?, path, builder)
+}

@@ -1,0 +1,280 @@
+//! Chooses the number of threads and their CPUs. [`ThreadPlacement::plan`] is a pure function of the machine and the settings.
+//!
+//! The *serial threads*, the pipeline and the apply stage, limit the write rate. They get whole cores that share an L3 cache, and the tree
+//! is allocated on their NUMA node. The shards get the nearest other cores. Background threads run anywhere but on the serial cores.
+
+mod cores;
+mod counts;
+mod pool;
+mod problems;
+#[cfg(test)]
+mod tests;
+
+use crate::thread_names::{APPLY_THREAD, helper_name, thread_name};
+use crate::{Config, ExtraConfig, Pinning, PipelinePlacement, ThreadsConfig};
+use cores::PhysicalCore;
+use counts::ThreadCounts;
+use falconer_host::cpu_list::{counted, cpu_list, cpu_ranges};
+use falconer_host::machine::{CpuAccess, HardwareThread, Machine};
+use falconer_host::topology::CpuTopology;
+use problems::PlacementProblems;
+use std::fmt;
+
+/// The number of shards and the CPU of each thread.
+pub struct ThreadPlacement {
+    /// Number of cores that serve clients. A dedicated pipeline core comes after them.
+    pub shards: usize,
+    cores: Vec<Option<usize>>,
+    apply: Option<Option<usize>>,
+    helpers: Vec<Option<usize>>,
+    /// The CPUs of all other threads.
+    background: Vec<usize>,
+    /// Set if threads are pinned on a machine with several NUMA nodes.
+    tree_node: Option<usize>,
+    /// Why no thread is pinned.
+    unpinned_reason: Option<String>,
+    problems: PlacementProblems,
+}
+
+impl ThreadPlacement {
+    /// Places all threads of a server.
+    #[doc(hidden)]
+    pub fn plan(machine: &Machine, config: &Config, extra: &ExtraConfig) -> ThreadPlacement {
+        let helpers = extra.apply_threads - 1;
+        let mut placement = match &config.threads.pinning {
+            Pinning::None => ThreadPlacement::unpinned(machine, config, "threads.pinning is \"none\"".into()),
+            Pinning::Cpus(cpus) => ThreadPlacement::listed(machine, config, cpus, helpers),
+            Pinning::Auto => ThreadPlacement::automatic(machine, config, helpers),
+        };
+        placement.add_unpinned_helpers(helpers);
+        let serial = placement.serial_cpus(machine);
+        let helpers = placement.helpers.iter().flatten().filter_map(|cpu| machine.cpu(*cpu));
+        let taken: Vec<usize> = serial.iter().copied().chain(helpers).map(|cpu| cpu.core).collect();
+        let is_spare = |cpu: &HardwareThread| cpu.access == CpuAccess::Allowed && !taken.contains(&cpu.core);
+        // A thread that starts on an isolated CPU stays there, beside whatever is pinned to it.
+        let choices = [machine.numbers(|cpu| is_spare(cpu) && !cpu.is_isolated), machine.numbers(is_spare), machine.allowed()];
+        placement.background = choices.into_iter().find(|cpus| !cpus.is_empty()).unwrap_or_default();
+        let pipeline = placement.pipeline_cpu().and_then(|cpu| machine.cpu(cpu));
+        placement.tree_node = pipeline.map(|cpu| cpu.node).filter(|_| machine.count(|cpu| cpu.node) > 1);
+        placement.review_serial_threads(machine, &serial);
+        placement.review_isolation(machine);
+        placement
+    }
+
+    /// Places all threads of a server on `machine`, whose caches and NUMA nodes are assumed to match its sockets.
+    pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
+        ThreadPlacement::plan(&machine.into(), config, &ExtraConfig::default())
+    }
+
+    /// Places the shards and the pipeline of the server with id `server` on `machine`, without an apply stage.
+    pub fn on(machine: &CpuTopology, threads: &ThreadsConfig, server: u16) -> ThreadPlacement {
+        let mut config = Config { threads: threads.clone(), ..Config::default() };
+        (config.server.id, config.tuning.apply) = (server, PipelinePlacement::Shared);
+        ThreadPlacement::of(machine, &config)
+    }
+
+    /// Gives `cpus` to the shards, the pipeline and the apply stage, in this order. Threads beyond them are not pinned.
+    fn in_order(counts: ThreadCounts, cpus: &[usize]) -> ThreadPlacement {
+        ThreadPlacement {
+            shards: counts.shards,
+            cores: (0..counts.event_loops()).map(|core| cpus.get(core).copied()).collect(),
+            apply: counts.has_apply.then(|| cpus.get(counts.event_loops()).copied()),
+            helpers: Vec::new(),
+            background: Vec::new(),
+            tree_node: None,
+            unpinned_reason: None,
+            problems: PlacementProblems::default(),
+        }
+    }
+
+    /// Gives the first of the `ranked` cores to the serial threads, and their other CPUs to shards only if nothing else is left. The cores
+    /// must have a CPU for every thread.
+    fn on_cores(counts: ThreadCounts, ranked: &[PhysicalCore]) -> ThreadPlacement {
+        // The pipeline is a serial thread even where it shares the first shard's.
+        let serial_threads = 1 + usize::from(counts.has_apply);
+        let (serial, others) = ranked.split_at(serial_threads.min(ranked.len()));
+        let mut cpus: Vec<usize> = cores::spread(serial).collect();
+        cpus.splice(serial_threads..serial_threads, cores::spread(others));
+        cpus.truncate(counts.total());
+        cpus[usize::from(!counts.has_pipeline)..].rotate_left(counts.total() - counts.shards);
+        ThreadPlacement::in_order(counts, &cpus)
+    }
+
+    fn unpinned(machine: &Machine, config: &Config, reason: String) -> ThreadPlacement {
+        let scheduled = machine.numbers(|cpu| cpu.access == CpuAccess::Allowed && !cpu.is_isolated).len().max(1);
+        let cpus = scheduled.min(machine.quota.unwrap_or(usize::MAX));
+        ThreadPlacement { unpinned_reason: Some(reason), ..ThreadPlacement::in_order(ThreadCounts::for_cpus(config, cpus), &[]) }
+    }
+
+    fn automatic(machine: &Machine, config: &Config, helpers: usize) -> ThreadPlacement {
+        let mut ranked = match pool::automatic(machine, config, helpers) {
+            Ok(ranked) => ranked,
+            Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
+        };
+        let helpers = pool::take_for_helpers(config, &mut ranked, helpers);
+        let (counts, cpus) = (ThreadCounts::for_cores(config, &ranked), cores::spread(&ranked).count());
+        if counts.total() <= cpus {
+            return ThreadPlacement { helpers, ..ThreadPlacement::on_cores(counts, &ranked) };
+        }
+        let reason = format!("the settings need {} threads on {}", counts.total(), counted(cpus, "CPU"));
+        let mut placement = ThreadPlacement::unpinned(machine, config, reason.clone());
+        placement.problems.caution(format!("no thread is pinned, because {reason}: lower threads.shards"));
+        placement
+    }
+
+    fn listed(machine: &Machine, config: &Config, listed: &[usize], helpers: usize) -> ThreadPlacement {
+        let mut problems = PlacementProblems::default();
+        let usable = pool::listed(machine, config, listed, &mut problems);
+        let mut ranked = cores::best_first(&cores::of(machine, &usable));
+        let helpers = pool::take_for_helpers(config, &mut ranked, helpers);
+        let counts = ThreadCounts::for_cores(config, &ranked);
+        if counts.total() > usable.len() {
+            let (cpus, threads) = (counted(usable.len(), "usable CPU"), counts.total());
+            problems.unmet(format!("threads.pinning lists {cpus} for {threads} threads, so the apply stage is not pinned: list more"));
+        }
+        if let Some(quota) = machine.quota.filter(|quota| *quota < counts.total()) {
+            problems.caution(format!("threads.pinning starts {} threads under a CPU quota of {quota}: list fewer CPUs", counts.total()));
+        }
+        // A list with one CPU for each of a set number of threads is the operator's own assignment.
+        let is_assignment = config.threads.shards.is_some() && counts.total() == listed.len();
+        let placement = if is_assignment || counts.total() > usable.len() {
+            ThreadPlacement::in_order(counts, &usable)
+        } else {
+            ThreadPlacement::on_cores(counts, &ranked)
+        };
+        ThreadPlacement { helpers, problems, ..placement }
+    }
+
+    fn add_unpinned_helpers(&mut self, count: usize) {
+        match self.apply {
+            _ if count == self.helpers.len() => return,
+            None => return self.problems.unmet("tuning.apply_threads has no effect: set tuning.apply to \"dedicated\"".into()),
+            Some(Some(_)) => self.problems.caution("too few cores remain for tuning.apply_threads: lower it or threads.shards".into()),
+            Some(None) => {}
+        }
+        self.helpers.resize(count, None);
+    }
+
+    /// Returns `Some` if the apply stage has its own thread, with its CPU if it is pinned.
+    #[doc(hidden)]
+    pub fn apply(&self) -> Option<Option<usize>> {
+        self.apply
+    }
+
+    /// Returns the further threads of the apply stage, with their CPUs if they are pinned.
+    #[doc(hidden)]
+    pub fn helpers(&self) -> &[Option<usize>] {
+        &self.helpers
+    }
+
+    fn pipeline_cpu(&self) -> Option<usize> {
+        self.cores[if self.dedicated() { self.shards } else { 0 }]
+    }
+
+    /// Returns the CPUs of the serial stages that have their own pinned thread.
+    fn serial_cpus<'a>(&self, machine: &'a Machine) -> Vec<&'a HardwareThread> {
+        self.cores[self.shards..].iter().chain(&self.apply).flatten().filter_map(|cpu| machine.cpu(*cpu)).collect()
+    }
+
+    fn review_serial_threads(&mut self, machine: &Machine, serial: &[&HardwareThread]) {
+        let pinned: Vec<usize> = self.cores.iter().chain(&self.apply).flatten().copied().collect();
+        let is_sibling = |cpu: &HardwareThread| serial.iter().any(|own| own.core == cpu.core && own.number != cpu.number);
+        let siblings = machine.numbers(|cpu| pinned.contains(&cpu.number) && is_sibling(cpu));
+        if !siblings.is_empty() {
+            let text = "shares a physical core with the pipeline or the apply stage, which slows writes";
+            self.problems.caution(format!("a thread on {} {text}: lower threads.shards or add CPUs", cpu_list(&siblings)));
+        }
+        if let [pipeline, apply] = serial
+            && (pipeline.node, pipeline.cache) != (apply.node, apply.cache)
+        {
+            let cpus = format!("the pipeline on CPU {} and the apply stage on CPU {}", pipeline.number, apply.number);
+            self.problems.caution(format!("{cpus} are not on one L3 cache and NUMA node, which slows writes: choose other CPUs"));
+        }
+    }
+
+    fn review_isolation(&mut self, machine: &Machine) {
+        let isolated = machine.numbers(|cpu| cpu.is_isolated && cpu.access != CpuAccess::Forbidden);
+        if !isolated.is_empty() && !self.cores.iter().flatten().any(|cpu| isolated.contains(cpu)) {
+            self.problems
+                .caution(format!("no thread is pinned to the isolated {}: to use them, list them in threads.pinning", cpu_list(&isolated)));
+        }
+    }
+
+    /// Returns the warnings about this placement, or the reason why a server cannot run with it. With `is_strict`, any setting that is not
+    /// honoured in full is such a reason.
+    #[doc(hidden)]
+    pub fn check(&self, is_strict: bool) -> Result<Vec<String>, String> {
+        self.problems.check(is_strict)
+    }
+
+    /// Returns the CPU of each thread, or `None` for a thread that is not pinned.
+    pub fn cores(&self) -> &[Option<usize>] {
+        &self.cores
+    }
+
+    /// Returns true if the last thread is dedicated to the pipeline.
+    pub fn dedicated(&self) -> bool {
+        self.cores.len() > self.shards
+    }
+
+    #[doc(hidden)]
+    pub fn background_cpus(&self) -> &[usize] {
+        &self.background
+    }
+
+    #[doc(hidden)]
+    pub fn tree_node(&self) -> Option<usize> {
+        self.tree_node
+    }
+
+    /// Returns the CPUs on which a worker can submit log writes without delaying a serial stage. There are none without an apply stage.
+    #[doc(hidden)]
+    pub fn log_worker_cpus(&self) -> Vec<usize> {
+        let is_free = |cpu: &usize| self.apply.is_some_and(|apply| ![self.pipeline_cpu(), apply].contains(&Some(*cpu)));
+        self.background.iter().copied().filter(is_free).collect()
+    }
+
+    /// Returns a table with a header and one row per thread. `machine` must be the one that was planned for.
+    #[doc(hidden)]
+    pub fn table(&self, machine: &Machine) -> Vec<Vec<String>> {
+        let loops = self.cores.iter().enumerate().map(|(core, cpu)| (thread_name(core, self.shards), *cpu));
+        let mut threads: Vec<_> = loops.chain(self.apply.map(|cpu| (APPLY_THREAD.into(), cpu))).collect();
+        threads.extend(self.helpers.iter().enumerate().map(|(index, cpu)| (helper_name(index), *cpu)));
+        threads.rotate_left(self.shards);
+        let row = |name: String, cpus: &[usize]| {
+            let mut row = vec![name, cpu_ranges(cpus)];
+            if let Some(own) = cpus.first().filter(|_| cpus.len() == 1).and_then(|cpu| machine.cpu(*cpu)) {
+                let (core, cache) = (machine.numbers(|cpu| cpu.core == own.core), machine.numbers(|cpu| cpu.cache == own.cache));
+                row.extend([cpu_ranges(&core), cpu_ranges(&cache), own.node.to_string()]);
+            }
+            row
+        };
+        let mut rows = vec![["THREAD", "CPUS", "CORE", "L3 CACHE", "NODE"].map(String::from).to_vec()];
+        rows.extend(threads.into_iter().map(|(name, cpu)| row(name, if cpu.is_some() { cpu.as_slice() } else { &self.background })));
+        rows.push(row("background".into(), &self.background));
+        rows
+    }
+}
+
+impl fmt::Display for ThreadPlacement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shards = counted(self.shards, "shard");
+        let pipeline = if self.dedicated() { "has a dedicated thread" } else { "shares the first shard's thread" };
+        match self.cores.iter().copied().collect::<Option<Vec<usize>>>() {
+            None => write!(f, "{shards}, not pinned; the pipeline {pipeline}")?,
+            Some(cpus) => {
+                write!(f, "{shards} on {}; the pipeline {pipeline}", cpu_list(&cpus[..self.shards]))?;
+                cpus.get(self.shards).map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
+            }
+        }
+        if let Some(cpu) = self.apply {
+            write!(f, "; the apply stage has a dedicated thread")?;
+            cpu.map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
+        }
+        if !self.helpers.is_empty() {
+            write!(f, " and {}", counted(self.helpers.len(), "helper"))?;
+        }
+        self.tree_node.map_or(Ok(()), |node| write!(f, "; the tree is on NUMA node {node}"))?;
+        self.unpinned_reason.as_ref().map_or(Ok(()), |reason| write!(f, "; pinning is off because {reason}"))
+    }
+}

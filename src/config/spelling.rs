@@ -1,0 +1,83 @@
+//! Recognizes misspelt keys. An unknown ZooKeeper key is only a warning, unless ignoring it would leave a protection off.
+
+use crate::error::{ConfigError, ConfigLocation};
+use crate::known;
+use crate::settings::SETTINGS;
+
+/// Keys of a zoo.cfg without which the server is more exposed. Keys such as `skipACL` and `ssl.keyStore.location` are not listed,
+/// because the server stays closed or does not start without them.
+const SECURITY_KEYS: &[&str] = &[
+    "DigestAuthenticationProvider.enabled",
+    "admin.enableServer",
+    "admin.forceHttps",
+    "admin.needClientAuth",
+    "admin.restore.enabled",
+    "admin.snapshot.enabled",
+    "audit.enable",
+    "auth.required",
+    "client.plaintext",
+    "clientPortAddress",
+    "enforce.auth.enabled",
+    "enforce.auth.schemes",
+    "java.security.auth.login.config",
+    "peerSecretFile",
+    "quorum.auth.enableSasl",
+    "quorum.auth.learnerRequireSasl",
+    "quorum.auth.serverRequireSasl",
+    "secureClientPort",
+    "secureClientPortAddress",
+    "sessionRequireClientSASLAuth",
+    "ssl.ciphersuites",
+    "ssl.clientAuth",
+    "ssl.clientHostnameVerification",
+    "ssl.crl",
+    "ssl.crlFile",
+    "ssl.enabledProtocols",
+    "ssl.ocsp",
+    "ssl.quorum.crl",
+    "ssl.quorum.crlFile",
+    "ssl.quorum.ocsp",
+    "sslQuorum",
+];
+
+/// Rejects an unknown `key` that resembles a security key or its TOML name, unless the correct key is present too. `written` is the key
+/// as it appears at `place`.
+pub(crate) fn check_security_key(
+    key: &str,
+    written: &str,
+    place: &ConfigLocation,
+    is_present: impl Fn(&str) -> bool,
+) -> Result<(), ConfigError> {
+    if SECURITY_KEYS.contains(&key) || SETTINGS.iter().any(|setting| setting.zoo_key() == key) || known::names().any(|name| name == key) {
+        return Ok(());
+    }
+    let is_toml_name_of = |name: &str| SETTINGS.iter().any(|setting| setting.zoo == name && setting.key == key);
+    let candidates = SECURITY_KEYS.iter().filter(|name| is_similar(key, name) || is_toml_name_of(name));
+    match candidates.min_by_key(|name| strsim::levenshtein(key, name)).filter(|name| !is_present(name)) {
+        Some(name) => Err(ConfigError::Unknown { place: place.clone(), key: written.into(), nearest: Some(name) }),
+        None => Ok(()),
+    }
+}
+
+/// Whether `key` is `name` with a typo: apart from case and separators, it is one edit away, or two for a long name.
+pub(crate) fn is_similar(key: &str, name: &str) -> bool {
+    const LONG_NAME_CHARS: usize = 10;
+    let letters = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
+    let name = letters(name);
+    strsim::osa_distance(&letters(key), &name) <= if name.len() < LONG_NAME_CHARS { 1 } else { 2 }
+}
+
+/// Suggests the name that was probably meant: one that is at most two edits away, ignoring case, or has the same last component.
+pub(crate) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
+    let wanted = key.to_ascii_lowercase();
+    let last = |name: &str| name.rsplit('.').next().map(str::to_ascii_lowercase);
+    names
+        .filter(|name| !name.ends_with('*'))
+        .map(|name| {
+            let distance = strsim::levenshtein(&wanted, &name.to_ascii_lowercase());
+            (if last(name) == last(&wanted) { distance.min(2) } else { distance }, name)
+        })
+        .min_by_key(|(distance, _)| *distance)
+        .filter(|(distance, _)| *distance <= 2)
+        .map(|(_, name)| name)
+}

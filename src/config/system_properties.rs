@@ -1,0 +1,88 @@
+//! Collects Java system properties (`-Dkey=value`) from the places where ZooKeeper's and Kafka's start scripts find them, and from
+//! the command line.
+
+use crate::builder::ConfigBuilder;
+use crate::error::{ConfigError, ConfigLocation};
+use crate::secret::Password;
+use crate::shell_flow::UNKNOWN;
+use crate::shell_script::ShellVariables;
+use crate::text_file::read;
+use crate::zoo::{Property, PropertySource};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Environment variables with JVM options, in increasing order of precedence.
+const VARIABLES: [&str; 11] = [
+    "JAVA_TOOL_OPTIONS",
+    "JDK_JAVA_OPTIONS",
+    "KAFKA_HEAP_OPTS",
+    "KAFKA_JVM_PERFORMANCE_OPTS",
+    "KAFKA_JMX_OPTS",
+    "KAFKA_LOG4J_OPTS",
+    "KAFKA_OPTS",
+    "EXTRA_ARGS",
+    "SERVER_JVMFLAGS",
+    "JVMFLAGS",
+    "_JAVA_OPTIONS",
+];
+
+/// Scripts that `zkServer.sh` runs from the directory of the zoo.cfg, in order.
+const SCRIPTS: [&str; 2] = ["zookeeper-env.sh", "java.env"];
+
+/// Returns the properties in the environment, after the scripts in `script_dir` have changed it.
+pub(crate) fn from_environment(script_dir: Option<&Path>, builder: &mut ConfigBuilder) -> Result<Vec<Property>, ConfigError> {
+    let lossy = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    let mut values: BTreeMap<String, String> = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))).collect();
+    if let Some(dir) = script_dir {
+        // zkEnv.sh defines these. The values are those of ZooKeeper's tarball, where `conf` is beside `bin`.
+        let dir = Path::new(".").join(dir);
+        for (name, path) in [("ZOOBINDIR", dir.join("../bin")), ("ZOOKEEPER_PREFIX", dir.join("..")), ("ZOOCFGDIR", dir)] {
+            values.entry(name.into()).or_insert_with(|| path.display().to_string());
+        }
+    }
+    let mut variables = ShellVariables::new(values);
+    for script in script_dir.iter().flat_map(|dir| SCRIPTS.map(|name| dir.join(name))).filter(|script| script.exists()) {
+        for place in variables.evaluate(&read(&script)?, &script)? {
+            builder.warn(format!("{place}: ignoring this command and any -D options that it sets: only assignments are read"));
+        }
+    }
+    let mut found = Vec::new();
+    for name in VARIABLES {
+        for word in unquote(variables.get(name)).split_whitespace() {
+            let place = variables.origin(word).unwrap_or(ConfigLocation::Flag(name));
+            match unquote(word).strip_prefix("-D") {
+                Some(definition) => {
+                    let source = if word.contains(UNKNOWN) { PropertySource::Unevaluated } else { PropertySource::Environment };
+                    found.push(property(&definition.replace(UNKNOWN, ""), place, source));
+                }
+                None if word.starts_with(UNKNOWN) => {
+                    builder.warn(format!("{place}: ignoring the part of {name} that is a command's output: the script is not run"));
+                }
+                None if unquote(word).starts_with("-javaagent:") => builder.warn(format!(
+                    "{place}: ignoring -javaagent: there is no JVM. For Prometheus, use /metrics on the admin port, or set metrics.port \
+                     (metricsProvider.httpPort) to the agent's port"
+                )),
+                None => {}
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the properties of `-D` flags, each given as `key=value`.
+pub(crate) fn from_command_line(definitions: &[Password]) -> Vec<Property> {
+    definitions.iter().map(|definition| property(&definition.0, ConfigLocation::Flag("-D"), PropertySource::CommandLine)).collect()
+}
+
+fn property(definition: &str, place: ConfigLocation, source: PropertySource) -> Property {
+    let (key, value) = definition.split_once('=').unwrap_or((definition, ""));
+    Property { place, source, key: key.into(), value: value.into() }
+}
+
+/// Removes enclosing quotes, which the environment files of container tools pass on literally.
+fn unquote(text: &str) -> &str {
+    ['"', '\'']
+        .into_iter()
+        .find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inner| !inner.contains(quote)))
+        .unwrap_or(text)
+}

@@ -1,0 +1,48 @@
+//! Parsers for paths, lists, addresses and CPU sets. They return `None` for invalid input; the settings table describes what is valid.
+
+pub(crate) use super::jaas::strip_file_scheme;
+
+use crate::Pinning;
+use falconer_host::cpu_list::parse_cpu_list;
+use std::net::{IpAddr, ToSocketAddrs};
+use std::path::PathBuf;
+
+pub(crate) fn parse_path(text: &str) -> Option<PathBuf> {
+    (!text.is_empty() && !text.contains('\0')).then(|| PathBuf::from(text))
+}
+
+/// Splits a comma-separated list, dropping empty items.
+pub(crate) fn parse_list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+}
+
+pub(crate) fn resolve(text: &str) -> Option<IpAddr> {
+    let bare = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')).unwrap_or(text);
+    if let Ok(address) = bare.parse() {
+        return Some(address);
+    }
+    let mut found: Vec<IpAddr> = (text, 0).to_socket_addrs().ok()?.map(|a| a.ip()).collect();
+    found.sort_by_key(IpAddr::is_ipv6);
+    found.first().copied()
+}
+
+pub(crate) fn parse_pinning(text: &str) -> Option<Pinning> {
+    match text {
+        "auto" => Some(Pinning::Auto),
+        "none" => Some(Pinning::None),
+        _ => parse_cpu_list(text).map(Pinning::Cpus),
+    }
+}
+
+pub(crate) fn show_pinning(pinning: &Pinning) -> String {
+    match pinning {
+        Pinning::Auto => "auto".into(),
+        Pinning::None => "none".into(),
+        Pinning::Cpus(cpus) => cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(","),
+    }
+}
+
+pub(crate) fn parse_placement(text: &str) -> Option<super::PipelinePlacement> {
+    use super::PipelinePlacement::{Auto, Dedicated, Shared};
+    [("auto", Auto), ("shared", Shared), ("dedicated", Dedicated)].into_iter().find_map(|(name, value)| (name == text).then_some(value))
+}
