@@ -173,6 +173,16 @@ mod tests {
     use falconer_wire::request::{CreateRequest, OPEN_ACL};
 
     #[test]
+    fn system_nodes_are_left_to_the_sequencer() {
+        let (mut drafter, state) = (Drafter::new(AuthConfig::default(), WriteRules::default()), TreeState::new(false));
+        for (path, is_drafted) in [("/", true), ("/zookeeper/config", false)] {
+            let ops = MultiOps::encode_ops(&[Request::Check { path: path.into(), version: -1 }]);
+            let request = Request::Multi(MultiOps::from_encoded(&ops).unwrap());
+            assert_eq!(drafter.draft(&state, 7, &Identities::default(), &request).is_some(), is_drafted);
+        }
+    }
+
+    #[test]
     fn adopting_a_draft_equals_validating_its_multi() {
         let create = |path: &'static str, mode| Request::Create(CreateRequest { path: path.into(), data: None, acl: OPEN_ACL, mode });
         let ops = MultiOps::encode_ops(&[

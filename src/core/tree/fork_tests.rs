@@ -128,3 +128,20 @@ fn forks_give_the_results_of_zxid_order() {
 fn forks_on_threads_give_the_results_of_zxid_order() {
     compare(1, 300, 100, Box::new(ThreadWorkers));
 }
+
+#[test]
+fn quotas_count_writes_that_could_be_divided() {
+    let (mut state, mut parallel) = (TreeState::new(true), ParallelApply::new(Box::new(InlineWorkers(2))));
+    let (mut zxid, mut builder, stats) = (Zxid::begin(1), BatchBuilder::default(), "/zookeeper/quota/q/zookeeper_stats");
+    let setup = [("/zookeeper/quota/q", 1), ("/zookeeper/quota/q/zookeeper_limits", 1), (stats, 2), ("/q", 1), ("/q/a", 1), ("/q/b", 2)];
+    for creates in [&setup[..], &[("/q/a/x", 1), ("/q/b/x", 1)]] {
+        for &(path, parent_creates) in creates {
+            zxid = zxid.next();
+            let create = OwnedChange::Create { path: path.to_string(), data: None, acl: 0, owner: 0, parent_creates };
+            push_txn(&mut builder, zxid, Origin::default(), &OwnedOp::One(create));
+        }
+        let batch = Arc::new(builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED)));
+        BatchApplier::new(&batch, 0, 0, None).apply(&mut state, Some(&mut parallel));
+    }
+    assert_eq!(state.find(stats).unwrap().data(), Some(&b"count=5,bytes=0"[..]));
+}

@@ -50,6 +50,15 @@ fn an_ephemeral_create_upgrades_the_session_in_order() {
 }
 
 #[test]
+fn a_multi_that_its_shard_has_validated_upgrades_the_session() {
+    let mut server = server(true);
+    let (one, session) = server.connect(1, 0, [0; 16]);
+    let ops = MultiOps::encode_ops(&[create_as("/e", CreateMode::Ephemeral)]);
+    server.call(one, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+    assert_eq!(server.pipeline.tree().view().ephemerals(session), ["/e"]);
+}
+
+#[test]
 fn ephemeral_creates_fail_without_upgrading() {
     let mut server = server(false);
     let one = server.session(0);

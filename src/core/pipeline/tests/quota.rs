@@ -41,6 +41,18 @@ fn hard_quotas_reject_writes_and_soft_quotas_do_not() {
 }
 
 #[test]
+fn a_multi_that_its_shard_has_validated_cannot_exceed_a_quota() {
+    let mut server = SoloServer::new();
+    let one = server.session(1);
+    limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=2");
+    for (path, found) in [("/q/a", Code::OK), ("/q/b", Code::NO_NODE)] {
+        let ops = MultiOps::encode_ops(&[create(path)]);
+        server.call(one, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
+        assert_eq!(server.err(one, &get(path, false)), found);
+    }
+}
+
+#[test]
 fn quota_stats_overwritten_by_a_client_do_no_harm() {
     let mut server = SoloServer::new();
     let one = server.session(0);
