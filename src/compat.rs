@@ -590,12 +590,22 @@ pub mod config {
 
 pub mod runtime {
     pub use falconer_runtime::{
-        CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError, ThreadPlacement, Waker, admin, commit_ring, config,
+        CpuTopology, EPOLL_COST, PreparedData, ProbeError, ResourceLimit, StartError, ThreadPlacement, Waker, admin, commit_ring,
         die_with_parent, hash_seed, locked_memory, logging, open_files, os, prepare_process, probe, raise_open_files, resources,
         restart_with, send_signal, serve, serve_and_notify, serve_prepared, stderr_line, survey, use_small_pages,
     };
     #[doc(hidden)]
     pub use falconer_runtime::{CpuTopology as Topology, ResourceLimit as Limit, ThreadPlacement as Placements, Waker as Bell};
+    pub mod config {
+        pub use falconer_runtime::config::{
+            AdminConfig, AuditLogConfig, ClientAuthConfig, ClientListenerConfig, Config, ConfigError, ConfigLocation, ConfigSources,
+            ContainerConfig, DataDirConfig, DigestAuth, EnsembleConfig, FeaturesConfig, FeedSettings, IoRuntime, LearnerPortsConfig,
+            LimitsConfig, LinkFiles, LinkSettings, LoadOptions, LoadedConfig, LogFormat, LoggingConfig, MetricsConfig, Password,
+            PeerSecretConfig, Pinning, PipelinePlacement, ReplicationConfig, SETTINGS, SaslConfig, SaslLogin, ServerConfig, ServerIdConfig,
+            SessionTimingConfig, Setting, SettingFlag, ThreadsConfig, TlsError, TlsFiles, TlsSettings, TuningConfig, WatchSettings,
+            is_open, is_toml, jaas, java_properties, load, load_with, mistake, read, settings_table,
+        };
+    }
     pub mod files {
         #[doc(hidden)]
         pub use falconer_runtime::os::files::ReadOnlyDisk as ReadOnly;

@@ -2,11 +2,25 @@
 
 use crate::ensemble::{ListedMember, MembershipPath};
 use crate::error::{ConfigError, ConfigLocation};
-use crate::protections::Protection;
 use crate::setting::{RawSettingValue, Setting};
 use crate::settings::SETTINGS;
 use crate::{Config, ExtraConfig};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A protection that a configuration can request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Protection {
+    /// Clients authenticate with one of the schemes in `auth.required`.
+    ClientAuthentication,
+    ClientEncryption,
+    ClientCertificates,
+    ClientRevocation,
+    PeerEncryption,
+    PeerAuthentication,
+    PeerRevocation,
+    AdminCertificates,
+    Audit,
+}
 
 /// A configuration that is being loaded.
 pub(crate) struct ConfigBuilder {

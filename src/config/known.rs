@@ -1,8 +1,7 @@
 //! Facts about ZooKeeper's keys beyond the settings table: where ZooKeeper reads them, which request a protection, and which set nothing
 //! here. Keys are given without the prefix `zookeeper.`.
 
-use crate::membership::is_membership;
-use crate::protections::Protection;
+use crate::builder::Protection;
 use crate::settings::SETTINGS;
 
 const ELECTION_TIMEOUT: &str = "use replication.election_timeout_ms";
@@ -243,6 +242,11 @@ pub(crate) fn is_unprefixed(key: &str) -> bool {
 
 pub(crate) fn is_file_only(key: &str) -> bool {
     is_membership(key) || FILE_ONLY.iter().any(|pattern| matches(pattern, key))
+}
+
+/// Whether `key` (without the prefix `zookeeper.`) is a membership key.
+pub(crate) fn is_membership(key: &str) -> bool {
+    ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start))
 }
 
 /// Whether the key can change what the server does.

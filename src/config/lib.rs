@@ -40,6 +40,7 @@ mod toml_servers;
 mod validate;
 mod values;
 mod zoo;
+mod zoo_property;
 mod zoo_values;
 
 pub use accounts::{ClientAuthConfig, SaslConfig};

@@ -6,8 +6,8 @@ use crate::error::{ConfigError, ConfigLocation};
 use crate::keeper::{self, KeeperFiles};
 use crate::secret::Password;
 use crate::text_file::{is_toml, read};
-use crate::zoo::{self, Property};
-use crate::{Config, ExtraConfig, FullConfig, system_properties, toml_file};
+use crate::zoo_property::Property;
+use crate::{Config, ExtraConfig, FullConfig, system_properties, toml_file, zoo};
 use std::path::{Path, PathBuf};
 
 /// Built-in profiles.

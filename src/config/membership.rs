@@ -2,7 +2,7 @@
 
 use crate::ensemble::{ListedMember, ServerConfig};
 use crate::error::{ConfigError, ConfigLocation};
-use crate::zoo::Property;
+use crate::zoo_property::Property;
 use std::collections::BTreeMap;
 
 /// The membership lines read so far.
@@ -13,13 +13,8 @@ pub(crate) struct MembershipLines {
     weights: BTreeMap<u16, (ConfigLocation, u64)>,
 }
 
-/// Whether `key` (without the prefix `zookeeper.`) is a membership key.
-pub(crate) fn is_membership(key: &str) -> bool {
-    ["server.", "group.", "weight."].iter().any(|start| key.starts_with(start))
-}
-
 impl MembershipLines {
-    /// Records a property for which [`is_membership`] is true.
+    /// Records a property for which [`crate::known::is_membership`] is true.
     pub(crate) fn take(&mut self, key: &str, property: &Property, place: &ConfigLocation) -> Result<(), ConfigError> {
         let value = property.value.trim();
         let bad = |allowed: &str| ConfigError::BadValue {

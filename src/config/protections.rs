@@ -2,24 +2,9 @@
 //! does not start. [`coverage`] decides each pair, and does not compile until a new listener or protection is decided too.
 
 use crate::Config;
-use crate::builder::ConfigBuilder;
+use crate::builder::{ConfigBuilder, Protection};
 use crate::error::ConfigError;
 use falconer_auth::tls::ClientAuth;
-
-/// A protection that a configuration can request.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Protection {
-    /// Clients authenticate with one of the schemes in `auth.required`.
-    ClientAuthentication,
-    ClientEncryption,
-    ClientCertificates,
-    ClientRevocation,
-    PeerEncryption,
-    PeerAuthentication,
-    PeerRevocation,
-    AdminCertificates,
-    Audit,
-}
 
 #[derive(Clone, Copy)]
 enum Listener {

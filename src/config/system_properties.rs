@@ -7,7 +7,7 @@ use crate::secret::Password;
 use crate::shell_flow::UNKNOWN;
 use crate::shell_script::ShellVariables;
 use crate::text_file::read;
-use crate::zoo::{Property, PropertySource};
+use crate::zoo_property::{Property, PropertySource};
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -2,87 +2,21 @@
 //! system properties. Keys may have the prefix `zookeeper.`.
 
 use crate::accounts::ZooAuthKeys;
-use crate::builder::ConfigBuilder;
+use crate::builder::{ConfigBuilder, Protection};
 use crate::error::{ConfigError, ConfigLocation};
-use crate::membership::{MembershipLines, is_membership};
-use crate::protections::Protection;
+use crate::membership::MembershipLines;
 use crate::settings::SETTINGS;
 use crate::text_file::read;
 use crate::tls::TlsSettings;
+use crate::zoo_property::{Precedence, Property, PropertySource};
 use crate::{MembershipPath, known, properties, spelling, zoo_values};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-const PREFIX: &str = "zookeeper.";
-
 /// Class name suffix and default port of ZooKeeper's Prometheus metrics provider.
 const PROMETHEUS: &str = ".PrometheusMetricsProvider";
 const PROMETHEUS_PORT: &str = "7000";
-
-/// A key and its value as they are written. The value may be a password.
-pub(crate) struct Property {
-    pub place: ConfigLocation,
-    pub source: PropertySource,
-    pub key: String,
-    pub value: String,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PropertySource {
-    File,
-    /// A `-D` option in an environment variable, or in a script that sets one.
-    Environment,
-    /// The same, but its presence or value depends on running the script.
-    Unevaluated,
-    /// A `-D` flag.
-    CommandLine,
-}
-
-/// Decides between several values of one key, in increasing order. The two middle ranks are ZooKeeper's.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Precedence {
-    Unevaluated,
-    /// A line that ZooKeeper ignores, because it has the prefix or its key is only a system property.
-    IgnoredLine,
-    SystemProperty,
-    Line,
-    /// A `-D` flag whose key is no system property of ZooKeeper's.
-    Flag,
-}
-
-impl Property {
-    /// Returns the key without the prefix.
-    fn name(&self) -> &str {
-        self.key.strip_prefix(PREFIX).unwrap_or(&self.key)
-    }
-
-    /// Whether ZooKeeper would read a system property with this key.
-    fn is_system_property(&self) -> bool {
-        known::is_unprefixed(self.name()) || self.key.starts_with(PREFIX) && !known::is_file_only(self.name())
-    }
-
-    /// Returns `None` for a JVM option that is no setting.
-    fn precedence(&self) -> Option<Precedence> {
-        Some(match self.source {
-            PropertySource::File if self.is_system_property() || self.key.starts_with(PREFIX) => Precedence::IgnoredLine,
-            PropertySource::File => Precedence::Line,
-            PropertySource::CommandLine if !self.is_system_property() => Precedence::Flag,
-            _ if !self.is_system_property() => return None,
-            PropertySource::Unevaluated => Precedence::Unevaluated,
-            PropertySource::Environment | PropertySource::CommandLine => Precedence::SystemProperty,
-        })
-    }
-
-    /// Returns the name and value of the system property that this would be in ZooKeeper's JVM, if they are known.
-    pub(crate) fn as_system_property(&self) -> Option<(String, String)> {
-        match self.source {
-            PropertySource::File => Some((format!("{PREFIX}{}", self.name()), self.value.trim().into())),
-            PropertySource::Environment | PropertySource::CommandLine => Some((self.key.clone(), self.value.clone())),
-            PropertySource::Unevaluated => None,
-        }
-    }
-}
 
 /// Returns the properties of a file in order.
 pub(crate) fn file_properties(text: &str, file: &Path) -> Vec<Property> {
@@ -195,7 +129,7 @@ fn apply_one<'p>(property: &'p Property, deferred: &mut DeferredKeys<'p>, builde
         "peerType" => builder.expect_role(is_observer(property)?, place.clone()),
         "ssl.protocol" => deferred.protocol = Some(property),
         "metricsProvider.className" if value.ends_with(PROMETHEUS) => deferred.prometheus = Some(property),
-        _ if is_membership(key) && known::without_effect(key).is_none() => {
+        _ if known::is_membership(key) && known::without_effect(key).is_none() => {
             deferred.members.take(key, property, place)?;
             deferred.first_member.get_or_insert(property);
         }
@@ -250,7 +184,7 @@ pub(crate) fn apply_tls_port_defaults(builder: &mut ConfigBuilder) {
 fn read_dynamic(file: &Path, members: &mut MembershipLines, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
     for property in effective(&file_properties(&read(file)?, file), builder) {
         let (key, place) = (property.key.as_str(), &property.place);
-        if is_membership(key) {
+        if known::is_membership(key) {
             members.take(key, property, place)?;
         } else if key != "version" {
             let what = format!("{key:?} is not allowed in a dynamic configuration file: expected server.N, group.N or weight.N");
