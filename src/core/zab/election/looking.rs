@@ -185,6 +185,15 @@ impl LookingState {
         let stale = voters(&|response, server| {
             response.is_some_and(|response| response.member && cx.watermarks.is_behind(server, response.last.zxid))
         });
+        let admitted = |server| responses.get(&server).filter(|response| response.member).map(|response| response.last.zxid);
+        let has_candidate = responses.keys().filter_map(|server| admitted(*server)).any(|last| cx.restart.permits(last));
+        let has_intact_quorum = stale.is_empty() && cx.voters.is_quorum(|server| admitted(server).is_some());
+        if has_intact_quorum && !has_candidate && silent.is_empty() && !empty.is_empty() {
+            return Some(format!(
+                "replication.rollback_protection is on, and the longest log is on a server that cannot vote yet: {empty}. If this \
+                 server's disk is not an old copy, restart it with the setting off"
+            ));
+        }
         let problems = [(empty, "servers with new disks cannot vote yet"), (stale, "servers lack writes that they have acknowledged")];
         let problems = problems.iter().filter(|(servers, _)| !servers.is_empty()).map(|(servers, what)| format!("{what}: {servers}. "));
         let remedy = match silent.is_empty() {
