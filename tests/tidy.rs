@@ -17,7 +17,6 @@ const UNSAFE_ALLOWED: &[&str] = &[
     "src/core/tree/heap.rs",
     "src/core/tree/heap/chunks.rs",
     "src/core/tree/heap/memory.rs",
-    "src/runtime/workers.rs",
     "src/wire/aligned.rs",
     "src/wire/archived.rs",
     "src/wire/prefetch.rs",

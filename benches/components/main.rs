@@ -4,7 +4,6 @@
 //! `cargo bench --bench components` times them with criterion, and `cargo test` runs each once. `components --run NAME COUNT` runs
 //! only one, COUNT times, for benches/instructions.
 
-mod apply_threads;
 mod peer_frames;
 mod trees;
 mod turns;
@@ -72,7 +71,6 @@ fn main() -> ExitCode {
                 let mut work = set_up();
                 criterion.bench_function(name, |bencher| bencher.iter(&mut work));
             }
-            apply_threads::measure(&mut criterion);
             peer_frames::measure(&mut criterion);
             criterion.final_summary();
             ExitCode::SUCCESS

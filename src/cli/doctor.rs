@@ -92,7 +92,7 @@ fn kernel_file(path: &str) -> Option<String> {
 fn check_machine(data_dir: &Path) -> Vec<DoctorFinding> {
     let (machine, mut defaults) = (Machine::detect(), Config::default());
     (defaults.data.dir, defaults.data.log_dir) = (data_dir.into(), data_dir.into());
-    let placements = ThreadPlacement::plan(&machine, &defaults, &Default::default());
+    let placements = ThreadPlacement::plan(&machine, &defaults);
     let cores = placements.cores().len();
     let release = kernel_file("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut found = vec![match probe(cores) {

@@ -68,7 +68,7 @@ impl Serve {
             loaded = config::load_full(&self.sources(), &LoadOptions { has_peers: true, ..options })?;
         }
         check_for_keeper_data(&loaded.config)?;
-        let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config, &loaded.extra);
+        let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config);
         loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
         Ok(loaded)
     }
@@ -77,7 +77,7 @@ impl Serve {
     #[doc(hidden)]
     pub fn describe(FullConfig { config, extra, .. }: &FullConfig) -> String {
         let machine = Machine::detect();
-        let placement = ThreadPlacement::plan(&machine, config, extra);
+        let placement = ThreadPlacement::plan(&machine, config);
         let lines =
             [format!("This machine: {machine}"), format!("Threads: {placement}")].into_iter().chain(aligned(&placement.table(&machine)));
         lines.fold(config.to_toml_with(Some(extra)) + "\n", |text, line| text + "# " + &line + "\n")

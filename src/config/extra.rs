@@ -18,7 +18,8 @@ pub struct FullConfig {
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct ExtraConfig {
-    pub apply_threads: usize,
+    /// Has no effect.
+    pub(crate) apply_threads: usize,
     pub is_feed_enabled: bool,
     pub keeper: KeeperConfig,
 }

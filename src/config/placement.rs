@@ -10,8 +10,8 @@ mod problems;
 #[cfg(test)]
 mod tests;
 
-use crate::thread_names::{APPLY_THREAD, helper_name, thread_name};
-use crate::{Config, ExtraConfig, Pinning, PipelinePlacement, ThreadsConfig};
+use crate::thread_names::{APPLY_THREAD, thread_name};
+use crate::{Config, Pinning, PipelinePlacement, ThreadsConfig};
 use cores::PhysicalCore;
 use counts::ThreadCounts;
 use falconer_host::cpu_list::{counted, cpu_list, cpu_ranges};
@@ -26,7 +26,6 @@ pub struct ThreadPlacement {
     pub shards: usize,
     cores: Vec<Option<usize>>,
     apply: Option<Option<usize>>,
-    helpers: Vec<Option<usize>>,
     /// The CPUs of all other threads.
     background: Vec<usize>,
     /// Set if threads are pinned on a machine with several NUMA nodes.
@@ -39,18 +38,14 @@ pub struct ThreadPlacement {
 impl ThreadPlacement {
     /// Places all threads of a server.
     #[doc(hidden)]
-    pub fn plan(machine: &Machine, config: &Config, extra: &ExtraConfig) -> ThreadPlacement {
-        let helpers = extra.apply_threads - 1;
+    pub fn plan(machine: &Machine, config: &Config) -> ThreadPlacement {
         let mut placement = match &config.threads.pinning {
             Pinning::None => ThreadPlacement::unpinned(machine, config, "threads.pinning is \"none\"".into()),
-            Pinning::Cpus(cpus) => ThreadPlacement::listed(machine, config, cpus, helpers),
-            Pinning::Auto => ThreadPlacement::automatic(machine, config, helpers),
+            Pinning::Cpus(cpus) => ThreadPlacement::listed(machine, config, cpus),
+            Pinning::Auto => ThreadPlacement::automatic(machine, config),
         };
-        placement.add_unpinned_helpers(helpers);
         let serial = placement.serial_cpus(machine);
-        let helpers = placement.helpers.iter().flatten().filter_map(|cpu| machine.cpu(*cpu));
-        let taken: Vec<usize> = serial.iter().copied().chain(helpers).map(|cpu| cpu.core).collect();
-        let is_spare = |cpu: &HardwareThread| cpu.access == CpuAccess::Allowed && !taken.contains(&cpu.core);
+        let is_spare = |cpu: &HardwareThread| cpu.access == CpuAccess::Allowed && serial.iter().all(|taken| taken.core != cpu.core);
         // A thread that starts on an isolated CPU stays there, beside whatever is pinned to it.
         let choices = [machine.numbers(|cpu| is_spare(cpu) && !cpu.is_isolated), machine.numbers(is_spare), machine.allowed()];
         placement.background = choices.into_iter().find(|cpus| !cpus.is_empty()).unwrap_or_default();
@@ -63,7 +58,7 @@ impl ThreadPlacement {
 
     /// Places all threads of a server on `machine`, whose caches and NUMA nodes are assumed to match its sockets.
     pub fn of(machine: &CpuTopology, config: &Config) -> ThreadPlacement {
-        ThreadPlacement::plan(&machine.into(), config, &ExtraConfig::default())
+        ThreadPlacement::plan(&machine.into(), config)
     }
 
     /// Places the shards and the pipeline of the server with id `server` on `machine`, without an apply stage.
@@ -79,7 +74,6 @@ impl ThreadPlacement {
             shards: counts.shards,
             cores: (0..counts.event_loops()).map(|core| cpus.get(core).copied()).collect(),
             apply: counts.has_apply.then(|| cpus.get(counts.event_loops()).copied()),
-            helpers: Vec::new(),
             background: Vec::new(),
             tree_node: None,
             unpinned_reason: None,
@@ -106,15 +100,14 @@ impl ThreadPlacement {
         ThreadPlacement { unpinned_reason: Some(reason), ..ThreadPlacement::in_order(ThreadCounts::for_cpus(config, cpus), &[]) }
     }
 
-    fn automatic(machine: &Machine, config: &Config, helpers: usize) -> ThreadPlacement {
-        let mut ranked = match pool::automatic(machine, config, helpers) {
+    fn automatic(machine: &Machine, config: &Config) -> ThreadPlacement {
+        let ranked = match pool::automatic(machine, config) {
             Ok(ranked) => ranked,
             Err(reason) => return ThreadPlacement::unpinned(machine, config, reason),
         };
-        let helpers = pool::take_for_helpers(config, &mut ranked, helpers);
         let (counts, cpus) = (ThreadCounts::for_cores(config, &ranked), cores::spread(&ranked).count());
         if counts.total() <= cpus {
-            return ThreadPlacement { helpers, ..ThreadPlacement::on_cores(counts, &ranked) };
+            return ThreadPlacement::on_cores(counts, &ranked);
         }
         let reason = format!("the settings need {} threads on {}", counts.total(), counted(cpus, "CPU"));
         let mut placement = ThreadPlacement::unpinned(machine, config, reason.clone());
@@ -122,11 +115,10 @@ impl ThreadPlacement {
         placement
     }
 
-    fn listed(machine: &Machine, config: &Config, listed: &[usize], helpers: usize) -> ThreadPlacement {
+    fn listed(machine: &Machine, config: &Config, listed: &[usize]) -> ThreadPlacement {
         let mut problems = PlacementProblems::default();
         let usable = pool::listed(machine, config, listed, &mut problems);
-        let mut ranked = cores::best_first(&cores::of(machine, &usable));
-        let helpers = pool::take_for_helpers(config, &mut ranked, helpers);
+        let ranked = cores::best_first(&cores::of(machine, &usable));
         let counts = ThreadCounts::for_cores(config, &ranked);
         if counts.total() > usable.len() {
             let (cpus, threads) = (counted(usable.len(), "usable CPU"), counts.total());
@@ -142,29 +134,13 @@ impl ThreadPlacement {
         } else {
             ThreadPlacement::on_cores(counts, &ranked)
         };
-        ThreadPlacement { helpers, problems, ..placement }
-    }
-
-    fn add_unpinned_helpers(&mut self, count: usize) {
-        match self.apply {
-            _ if count == self.helpers.len() => return,
-            None => return self.problems.unmet("tuning.apply_threads has no effect: set tuning.apply to \"dedicated\"".into()),
-            Some(Some(_)) => self.problems.caution("too few cores remain for tuning.apply_threads: lower it or threads.shards".into()),
-            Some(None) => {}
-        }
-        self.helpers.resize(count, None);
+        ThreadPlacement { problems, ..placement }
     }
 
     /// Returns `Some` if the apply stage has its own thread, with its CPU if it is pinned.
     #[doc(hidden)]
     pub fn apply(&self) -> Option<Option<usize>> {
         self.apply
-    }
-
-    /// Returns the further threads of the apply stage, with their CPUs if they are pinned.
-    #[doc(hidden)]
-    pub fn helpers(&self) -> &[Option<usize>] {
-        &self.helpers
     }
 
     fn pipeline_cpu(&self) -> Option<usize> {
@@ -239,7 +215,6 @@ impl ThreadPlacement {
     pub fn table(&self, machine: &Machine) -> Vec<Vec<String>> {
         let loops = self.cores.iter().enumerate().map(|(core, cpu)| (thread_name(core, self.shards), *cpu));
         let mut threads: Vec<_> = loops.chain(self.apply.map(|cpu| (APPLY_THREAD.into(), cpu))).collect();
-        threads.extend(self.helpers.iter().enumerate().map(|(index, cpu)| (helper_name(index), *cpu)));
         threads.rotate_left(self.shards);
         let row = |name: String, cpus: &[usize]| {
             let mut row = vec![name, cpu_ranges(cpus)];
@@ -270,9 +245,6 @@ impl fmt::Display for ThreadPlacement {
         if let Some(cpu) = self.apply {
             write!(f, "; the apply stage has a dedicated thread")?;
             cpu.map_or(Ok(()), |cpu| write!(f, " on CPU {cpu}"))?;
-        }
-        if !self.helpers.is_empty() {
-            write!(f, " and {}", counted(self.helpers.len(), "helper"))?;
         }
         self.tree_node.map_or(Ok(()), |node| write!(f, "; the tree is on NUMA node {node}"))?;
         self.unpinned_reason.as_ref().map_or(Ok(()), |reason| write!(f, "; pinning is off because {reason}"))

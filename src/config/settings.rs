@@ -155,7 +155,7 @@ pub static SETTINGS: &[Setting] = &[
     ),
     extra_setting(
         "tuning.apply_threads",
-        "Number of threads with which a dedicated apply stage applies independent writes in parallel. Above 1, the leader's shards also validate multis in parallel. Each thread needs its own core, and the total CPU time grows.",
+        "Has no effect. One thread applies all writes.",
         SettingAccessor::Number { min: 1, max: 8, set: |c, n| c.apply_threads = n as usize, get: |c| c.apply_threads as _ },
     ),
     tuning_us!(poll_us "Time for which a thread polls for more work before it sleeps, in microseconds. Saves the wake-up time of the next request, and keeps a core busy while requests arrive. Use it only if each thread has its own core. 0: no polling."),

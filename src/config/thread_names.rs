@@ -8,10 +8,6 @@ pub fn thread_name(core: usize, shards: usize) -> String {
     if core < shards { shard_name(core) } else { PIPELINE_THREAD.into() }
 }
 
-pub fn helper_name(index: usize) -> String {
-    format!("{APPLY_THREAD}-{}", index + 1)
-}
-
 pub fn shard_name(shard: usize) -> String {
     format!("shard-{shard}")
 }

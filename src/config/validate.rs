@@ -164,6 +164,9 @@ impl ConfigBuilder {
             let what = format!("{} has no effect: digest_auth.enabled is off", self.describe_key("digest_auth.super_digest"));
             self.warn(what);
         }
+        if self.extra.apply_threads > 1 {
+            self.warn(format!("{} has no effect: one thread applies all writes", self.describe_key("tuning.apply_threads")));
+        }
         if self.config.features.skip_acl {
             self.warn(format!(
                 "{} (skipACL): ACLs are not enforced; every client can read and change every node",

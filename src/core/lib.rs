@@ -21,8 +21,6 @@ pub mod integrity;
 #[doc(hidden)]
 pub mod keeper;
 pub mod log;
-#[doc(hidden)]
-pub mod parallel;
 pub mod peer;
 pub mod pipeline;
 pub mod prepare;

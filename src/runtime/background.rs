@@ -7,9 +7,7 @@ use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
-use crate::workers::WorkerPool;
-use falconer_config::placement::ThreadPlacement;
-use falconer_config::thread_names::{APPLY_THREAD, helper_name};
+use falconer_config::thread_names::APPLY_THREAD;
 use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
@@ -28,13 +26,14 @@ pub(crate) struct BackgroundThreads {
 }
 
 impl BackgroundThreads {
-    /// Starts the threads. The apply stage runs in the tree lane.
+    /// Starts the threads. `apply` is the placement of the apply stage, which runs in the tree lane.
     pub(crate) fn start(
         disk: &Arc<FileDisk>,
         server: &Arc<ServerShared>,
-        placement: &ThreadPlacement,
+        apply: Option<Option<usize>>,
     ) -> std::io::Result<BackgroundThreads> {
-        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, placement, disk.clone(), server.clone()));
+        let apply = |lane| apply.filter(|_| lane == TaskLane::Tree);
+        let [journal, snapshots, peers, tree] = TaskLane::ALL.map(|lane| spawn(lane, apply(lane), disk.clone(), server.clone()));
         Ok(BackgroundThreads { threads: [journal?, snapshots?, peers?, tree?], scrubs: spawn_scrubs(server.clone())? })
     }
 
@@ -74,22 +73,20 @@ pub(crate) fn long_reads(server: Arc<ServerShared>, core: usize) -> std::io::Res
 
 fn spawn(
     lane: TaskLane,
-    placement: &ThreadPlacement,
+    apply: Option<Option<usize>>,
     disk: Arc<FileDisk>,
     server: Arc<ServerShared>,
 ) -> std::io::Result<mpsc::Sender<BackgroundTask>> {
     let (sender, tasks) = mpsc::channel();
-    let (apply, mut worker) = (placement.apply().filter(|_| lane == TaskLane::Tree), LaneWorker::new(disk));
-    if apply.is_some() && !placement.helpers().is_empty() {
-        let helpers = placement.helpers().iter().enumerate().map(|(index, &cpu)| (helper_name(index), move || pin(cpu)));
-        worker.set_apply_workers(Box::new(WorkerPool::start(helpers)?));
-    }
     let name = if apply.is_some() { APPLY_THREAD } else { lane.name() };
     thread::Builder::new().name(name.into()).spawn(move || {
-        if let Some(cpu) = apply {
-            pin(cpu);
+        if let Some(Err(error)) = apply.flatten().map(|cpu| sys::stay_on(&[cpu])) {
+            tracing::warn!(thread = name, %error, "cannot pin thread");
+        }
+        if apply.is_some() {
             server.threads.register(name);
         }
+        let mut worker = LaneWorker::new(disk);
         while let Ok(first) = tasks.recv() {
             let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
             while let Some(task) = next {
@@ -107,10 +104,4 @@ fn spawn(
         }
     })?;
     Ok(sender)
-}
-
-fn pin(cpu: Option<usize>) {
-    if let Some(Err(error)) = cpu.map(|cpu| sys::stay_on(&[cpu])) {
-        tracing::warn!(thread = thread::current().name(), %error, "cannot pin thread");
-    }
 }

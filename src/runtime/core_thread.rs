@@ -54,8 +54,6 @@ pub(crate) struct CoreThreadArgs {
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
     pub has_apply_stage: bool,
-    /// The apply stage has several threads. The shards then also validate multis.
-    pub has_apply_helpers: bool,
     /// On the pipeline core, see `ThreadPlacement::log_worker_cpus`. Empty on the others.
     pub log_worker_cpus: Vec<usize>,
 }
@@ -197,9 +195,6 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     replica.set_feed(server.feed.clone());
     if has_apply_stage {
         replica.enable_write_lookups();
-    }
-    if args.has_apply_helpers {
-        replica.enable_drafts();
     }
     replica.set_watch_replay(config.watch.replay);
     let shard = ShardDriver::new(links, replica, tick_ms, config.client.requests_outstanding_max > 0);

@@ -41,8 +41,6 @@ mod start;
 pub mod survey;
 mod thread_load;
 mod tls_layer;
-#[doc(hidden)]
-pub mod workers;
 mod zk_learners;
 
 pub use channel::{commit_ring, mesh};

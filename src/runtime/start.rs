@@ -113,7 +113,7 @@ pub fn serve_full(
     reload: &dyn Fn() -> Option<Config>,
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
-    let placements = ThreadPlacement::plan(&Machine::detect(), &config, &extra);
+    let placements = ThreadPlacement::plan(&Machine::detect(), &config);
     placements.check(false).map_err(StartError::Thread)?;
     place_main_thread(&placements);
     memory::release_regularly()?;
@@ -253,7 +253,7 @@ impl RunningServer {
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
         let progress = Arc::new(progress);
-        let background = BackgroundThreads::start(&disk, &server, placements)?;
+        let background = BackgroundThreads::start(&disk, &server, placements.apply())?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
         let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
@@ -321,7 +321,6 @@ impl RunningServer {
                 progress: progress.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply().is_some(),
-                has_apply_helpers: !placements.helpers().is_empty(),
                 log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus() } else { Vec::new() },
             };
             cores.push(spawn(args, placements.cores()[core])?);

@@ -26,7 +26,6 @@ use falconer_core::sequencer::{LocalSessionConfig, MembersConfig, Sequencer, Seq
 use falconer_core::shard::{LongRead, Shard, ShardAction, ShardConfig};
 use falconer_core::testing::disk::SimDisk;
 use falconer_core::testing::random::SimRng;
-use falconer_core::testing::workers::InlineWorkers;
 use falconer_core::tree::TreeView;
 use falconer_core::zab::message::EncodedPeerMessage;
 use falconer_core::zab::positions::Positions;
@@ -313,7 +312,7 @@ impl SimProcess {
             scrubbing: None,
         };
         if settings.tunes {
-            tune(&mut process, settings);
+            tune(&mut process.pipeline, &mut process.shards, settings);
         }
         process.pipeline.set_feed(process.feed.clone());
         for (k, shard) in process.shards.iter_mut().enumerate() {
@@ -571,8 +570,7 @@ fn pipeline_config(settings: &ProcessSettings, boot: u32) -> PipelineConfig {
 }
 
 /// Enables the apply stage and the shards' lookups on one server in three, and the group-commit window on one in five.
-/// Most of the former validate and apply in parallel.
-fn tune(SimProcess { pipeline, shards, threads, .. }: &mut SimProcess, settings: &ProcessSettings) {
+fn tune(pipeline: &mut Pipeline, shards: &mut [SimShard], settings: &ProcessSettings) {
     let mut rng = SimRng::new(settings.seed ^ 0x57a6 ^ u64::from(settings.server) << 32);
     if rng.chance(33) {
         pipeline.enable_apply_stage(ApplyStageConfig { batch_bytes_min: 200 + rng.below(400), backlog_bytes_max: 4 << 10 });
@@ -580,10 +578,6 @@ fn tune(SimProcess { pipeline, shards, threads, .. }: &mut SimProcess, settings:
     }
     if rng.chance(20) {
         pipeline.set_commit_window(1000);
-    }
-    if let count @ 2.. = 1 + rng.below(4) {
-        threads.get_mut(&TaskLane::Tree).expect("every lane has a thread").worker.set_apply_workers(Box::new(InlineWorkers(count)));
-        shards.iter_mut().for_each(|shard| shard.replica.enable_drafts());
     }
 }
 

@@ -3,8 +3,7 @@
 //! This is the only module that uses rkyv's unchecked access. It is sound because every transaction was either serialized by this process
 //! or validated by [`check`] on entry.
 
-use crate::txn::{ArchivedTxn, Origin, Txn};
-use crate::zxid::Zxid;
+use crate::txn::{ArchivedTxn, Txn};
 use rkyv::rancor::{Failure, Strategy};
 use rkyv::ser::allocator::Arena;
 use rkyv::ser::{Positional, Serializer, writer::Buffer};
@@ -41,25 +40,6 @@ pub fn write(txn: &Txn<'_>, room: &mut [u8], scratch: &mut ArchiveScratch) -> Op
 /// Returns whether `bytes` are a valid archive: all pointers are in bounds, all strings are UTF-8 and all tags are known.
 pub fn check(bytes: &[u8]) -> bool {
     bytes.as_ptr().addr().is_multiple_of(8) && rkyv::access::<ArchivedTxn<'_>, Failure>(bytes).is_ok()
-}
-
-/// Replaces the zxid, time and origin of an encoded transaction. Panics unless [`check`] accepts it.
-pub(crate) fn stamp(bytes: &mut [u8], zxid: Zxid, time_ms: i64, origin: &Origin) {
-    assert!(check(bytes), "the transaction is well-formed");
-    let fixed = bytes.last_chunk_mut::<{ size_of::<ArchivedTxn<'_>>() }>().expect("the fixed part comes last");
-    macro_rules! set {
-        ($($field:ident).+ = $value:expr) => {
-            fixed[std::mem::offset_of!(ArchivedTxn<'_>, $($field).+)..][..size_of_val(&$value)].copy_from_slice(&$value.to_le_bytes())
-        };
-    }
-    let Origin { conn, sequence, boot, server, shard } = *origin;
-    set!(zxid = zxid.0);
-    set!(time_ms = time_ms);
-    set!(origin.conn = conn);
-    set!(origin.sequence = sequence);
-    set!(origin.boot = boot);
-    set!(origin.server = server);
-    set!(origin.shard = shard);
 }
 
 /// Reads a transaction in place.

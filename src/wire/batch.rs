@@ -15,7 +15,7 @@ use crate::aligned::AlignedBuf;
 use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
 use crate::prefetch::{self, LINE_BYTES};
-use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Origin, Txn};
+use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -187,7 +187,8 @@ impl BatchBuilder {
         // Estimate the size of a multi first, to avoid serializing it repeatedly into buffers that are too small.
         let bytes_min = if let Op::Multi(changes) = &txn.op { changes.iter().map(Change::archived_bytes).sum() } else { 0 };
         loop {
-            let limit = self.body_limit();
+            let table_bytes = (self.offsets.len() + 1) * 8 + 8;
+            let limit = self.buf.len().saturating_sub(table_bytes);
             let room = if self.end < limit { &mut self.buf[self.end..limit] } else { &mut [] };
             if self.offsets.len() < BATCH_TXNS_MAX
                 && bytes_min <= room.len()
@@ -203,25 +204,6 @@ impl BatchBuilder {
             let bytes = if bytes_min > self.buf.len() { bytes_min + bytes_min / 8 } else { self.buf.len() * 4 };
             self.buf = AlignedBuf::with_capacity(bytes.min(TXN_BYTES_MAX + BLOCK_BYTES));
         }
-    }
-
-    /// Appends a small transaction that [`archived::write`] has encoded, with another zxid, time and origin. Panics if it is malformed.
-    #[doc(hidden)]
-    pub fn push_encoded(&mut self, txn: &[u8], zxid: Zxid, time_ms: i64, origin: &Origin) -> Result<(), BatchFull> {
-        assert!(self.is_empty() || zxid == self.last_zxid.next(), "zxids in a batch are consecutive");
-        if self.offsets.len() == BATCH_TXNS_MAX || self.end + txn.len() > self.body_limit() {
-            return Err(BatchFull);
-        }
-        let copy = &mut self.buf[self.end..][..txn.len()];
-        copy.copy_from_slice(txn);
-        archived::stamp(copy, zxid, time_ms, origin);
-        self.accept(zxid, txn.len());
-        Ok(())
-    }
-
-    /// Returns the offset up to which the next transaction leaves room for the table.
-    fn body_limit(&self) -> usize {
-        self.buf.len().saturating_sub((self.offsets.len() + 1) * 8 + 8)
     }
 
     /// Discards the open batch, after the server that proposed it has lost leadership.

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 const PINNED_CORES_MIN: usize = 8;
 
 /// Returns the cores for `threads.pinning = "auto"`, best first, or the reason not to pin.
-pub(super) fn automatic(machine: &Machine, config: &Config, helpers: usize) -> Result<Vec<PhysicalCore>, String> {
+pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<PhysicalCore>, String> {
     if machine.quota.is_some() {
         return Err("a CPU quota shows that other containers share the CPUs".into());
     }
@@ -36,7 +36,7 @@ pub(super) fn automatic(machine: &Machine, config: &Config, helpers: usize) -> R
     if !is_reserved && all.len() < PINNED_CORES_MIN {
         return Err(format!("the rest of the system shares the {}", counted(all.len(), "core")));
     }
-    let wanted = ThreadCounts::for_cores(config, &cores::best_first(&all)).total() + helpers;
+    let wanted = ThreadCounts::for_cores(config, &cores::best_first(&all)).total();
     if config.server.id != 0 || servers > 1 {
         // Every server must see the same parts, and the interrupts change as soon as the first one runs.
         all.sort_by_key(PhysicalCore::position);
@@ -46,15 +46,6 @@ pub(super) fn automatic(machine: &Machine, config: &Config, helpers: usize) -> R
     let rank = neighbours.iter().position(|id| *id == config.server.id).filter(|_| servers > 1);
     let own: Vec<usize> = cores::spread(parts[rank.unwrap_or(config.server.id.into()) % parts.len()]).collect();
     Ok(cores::best_first(&cores::of(machine, &own)))
-}
-
-/// Takes the cores next to the serial threads for `count` helpers of the apply stage, or none if the other threads need them.
-pub(super) fn take_for_helpers(config: &Config, ranked: &mut Vec<PhysicalCore>, count: usize) -> Vec<Option<usize>> {
-    let fits = ranked.get(2 + count..).map(|others| [&ranked[..2], others].concat()).is_some_and(|rest| {
-        let counts = ThreadCounts::for_cores(config, &rest);
-        counts.has_apply && counts.total() <= cores::spread(&rest).count()
-    });
-    if fits { ranked.drain(2..2 + count).map(|core| Some(core.cpus[0])).collect() } else { Vec::new() }
 }
 
 /// Returns the ids of the members that have this server's host, including its own.

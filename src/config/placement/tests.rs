@@ -74,7 +74,7 @@ fn load(toml: &str) -> Config {
 }
 
 fn plan(machine: &Machine, toml: &str) -> ThreadPlacement {
-    ThreadPlacement::plan(machine, &load(toml), &ExtraConfig::default())
+    ThreadPlacement::plan(machine, &load(toml))
 }
 
 fn pinned(placement: &ThreadPlacement) -> Vec<usize> {
@@ -239,7 +239,7 @@ fn every_combination_of_settings_pins_each_cpu_at_most_once() {
             {
                 (config.threads.pipeline, config.tuning.apply) = (pipeline, apply);
                 (config.threads.pinning, config.threads.shards) = (pinning.clone(), shards);
-                let placement = ThreadPlacement::plan(&machine, &config, &ExtraConfig::default());
+                let placement = ThreadPlacement::plan(&machine, &config);
                 let cpus = pinned(&placement);
                 assert_eq!(cpus.iter().collect::<BTreeSet<_>>().len(), cpus.len(), "{placement}");
                 assert!(shards.is_none_or(|shards| shards == placement.shards), "{placement}");
@@ -256,21 +256,4 @@ fn log_workers_avoid_the_serial_cores() {
     assert_eq!(cpu_ranges(&plan(&flat(8, 2), "").log_worker_cpus()), "2-7,10-15");
     assert_eq!(plan(&flat(7, 1), "").log_worker_cpus(), [0; 0]);
     assert_eq!(plan(&flat(2, 1), "tuning.apply = \"dedicated\"").log_worker_cpus(), [0, 1]);
-}
-
-#[test]
-fn helpers_get_whole_cores_beside_the_apply_stage() {
-    let plan =
-        |machine: &Machine, toml| ThreadPlacement::plan(machine, &load(toml), &ExtraConfig { apply_threads: 3, ..ExtraConfig::default() });
-    for (name, machine) in large_machines() {
-        for placement in ["", "threads.shards = 6"].map(|toml| plan(&machine, toml)) {
-            let core = |cpu: &usize| machine.cpu(*cpu).unwrap().core;
-            let helpers: BTreeSet<usize> = placement.helpers.iter().flatten().map(core).collect();
-            let others = placement.cores.iter().chain(&placement.apply).flatten().chain(&placement.background).map(core).collect();
-            assert!(helpers.len() == 2 && helpers.is_disjoint(&others), "{name}");
-        }
-    }
-    assert_eq!(plan(&flat(16, 1), "threads.pinning = \"4-15\"").helpers, [Some(6), Some(7)]);
-    assert!(plan(&flat(8, 1), "").check(true).unwrap()[0].starts_with("too few cores"));
-    assert!(plan(&flat(4, 1), "").check(true).unwrap_err().contains("has no effect"));
 }

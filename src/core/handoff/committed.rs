@@ -6,19 +6,16 @@
 //! two writes of its connection must see the first and not the second, so it gets a view from the middle of the batch. A value without a
 //! batch carries a compacted view of the unchanged tree.
 
-mod applier;
-
-#[doc(hidden)]
-pub use applier::{BatchApplier, ParallelApply};
-
-use crate::feed::{ChangeBatch, FeedHub};
-use crate::tree::{ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord, TreeState, TreeView, path};
+use crate::feed::{ChangeBatch, ChangeRecorder, FeedHub, is_mark};
+use crate::tree::{
+    ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeChange, OpResult, SessionRecord, TreeState, TreeView, TxnPrefetcher, path,
+};
 use crate::watch::{ChangeSlots, FilterProbe};
 use falconer_wire::batch::Batch;
 use falconer_wire::prefetch;
 use falconer_wire::record::Acl;
 use falconer_wire::text;
-use falconer_wire::txn::ArchivedTxn;
+use falconer_wire::txn::{ArchivedOp, ArchivedOrigin, ArchivedTxn, Origin};
 use falconer_wire::zxid::Zxid;
 use std::borrow::Cow;
 use std::ops::Range;
@@ -28,7 +25,7 @@ use std::sync::Arc;
 pub struct CommittedBatch {
     batch: Option<Arc<Batch>>,
     steps: Vec<StoredTxnOutcome>,
-    /// The results of all transactions, not always in zxid order; likewise `changes`.
+    /// The results of all transactions, concatenated; likewise `changes`.
     results: Vec<OpResult>,
     changes: Vec<CommittedChange>,
     view: Arc<TreeView>,
@@ -68,12 +65,11 @@ pub struct TxnOutcome<'a> {
     pub changes: &'a [CommittedChange],
     /// The session that the transaction attaches to a connection of this server.
     pub session: Option<&'a SessionRecord>,
-    /// See [`crate::tree::ApplyOutput::has_skipped`].
+    /// See [`ApplyOutput::has_skipped`].
     pub has_skipped: bool,
 }
 
 /// The stored form of a [`TxnOutcome`].
-#[derive(Default)]
 struct StoredTxnOutcome {
     before: Option<Arc<TreeView>>,
     results: Range<usize>,
@@ -121,6 +117,13 @@ impl CommittedChange {
     }
 }
 
+/// Returns whether two requests to this process are adjacent on one connection, so that no read needs the tree between them.
+fn follows_directly(previous: &ArchivedOrigin, next: &ArchivedOrigin) -> bool {
+    let expected = ((previous.sequence.to_native() & Origin::REQUEST_NUMBERS) + 1) | Origin::BEHIND_READS | Origin::FOLLOWS_SUBMIT;
+    let is_request = |origin: &ArchivedOrigin| origin.sequence != Origin::NO_REQUEST;
+    (previous.shard, previous.conn) == (next.shard, next.conn) && next.sequence == expected && is_request(previous) && is_request(next)
+}
+
 impl CommittedBatch {
     /// Applies `batch`, which must be the next in the history. `boot` and `server` identify the origins of this run.
     pub fn new(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16) -> CommittedBatch {
@@ -129,7 +132,43 @@ impl CommittedBatch {
 
     /// Like [`CommittedBatch::new`]. Also passes the changes to `feed`, if that records them.
     pub(crate) fn apply(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: Option<&FeedHub>) -> CommittedBatch {
-        BatchApplier::new(&batch, boot, server, feed).apply(state, None)
+        let mut recorder = feed.filter(|feed| feed.is_recording()).map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
+        let (count, total) = (batch.header().count as usize, batch.txns().map(|txn| txn.changes().len().max(1)).sum());
+        let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(total), Vec::with_capacity(total));
+        let (mut applied, mut ahead) = (ApplyOutput::default(), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
+        let mut previous = None;
+        for txn in batch.txns() {
+            let paths = ahead.step(state);
+            // The allocator returns memory that the shards have read.
+            prefetch::tail(&steps);
+            prefetch::tail(&results);
+            prefetch::tail(&changes);
+            let own = txn.origin.boot == boot && txn.origin.server == server;
+            let mut before = None;
+            // The sequence number of a mark has this flag too, so other writes pay nothing for finding marks.
+            if txn.origin.sequence.to_native() & Origin::BEHIND_READS != 0 {
+                before = (own && !previous.is_some_and(|previous| follows_directly(previous, &txn.origin))).then(|| state.publish());
+                feed.into_iter().filter(|_| is_mark(txn)).for_each(FeedHub::activate);
+            }
+            previous = own.then_some(&txn.origin);
+            // Every shard needs to know whether a replacement succeeded.
+            let wants_results = own || matches!(txn.op, ArchivedOp::Replace);
+            match &mut recorder {
+                Some(recorder) => recorder.apply(state, txn, paths, &mut applied),
+                None => state.apply_unsettled(txn, paths, &mut applied, ApplyOptions { results: wants_results, paths: true }),
+            }
+            let (first_result, first_change) = (results.len(), changes.len());
+            results.extend_from_slice(&applied.results);
+            changes.extend(applied.changes.drain(..).map(|changed| CommittedChange::of(state, &batch, changed, paths)));
+            let attaches = matches!(txn.op, ArchivedOp::CreateSession { .. } | ArchivedOp::AttachSession { .. });
+            let session = if own && attaches { state.session(txn.session.to_native()).map(Box::new) } else { None };
+            let (results, changes) = (first_result..results.len(), first_change..changes.len());
+            steps.push(StoredTxnOutcome { before, results, changes, session, has_skipped: applied.has_skipped });
+        }
+        drop((applied, ahead));
+        let recorded = recorder.map(|recorder| Arc::new(recorder.finish()));
+        feed.zip(recorded.as_ref()).into_iter().for_each(|(feed, recorded)| feed.record(recorded));
+        CommittedBatch { steps, results, changes, view: state.publish(), batch: Some(batch), times: None, recorded }
     }
 
     /// Describes a batch that replaces the tree `before` with `state`, unless `result` is an error.
@@ -196,7 +235,7 @@ impl CommittedBatch {
         TxnOutcome { before: before.as_ref(), results, changes, session: session.as_deref(), has_skipped: *has_skipped }
     }
 
-    /// Returns the changes of all transactions, in no particular order.
+    /// Returns the changes of all transactions.
     pub(super) fn changes(&self) -> &[CommittedChange] {
         &self.changes
     }

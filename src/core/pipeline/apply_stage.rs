@@ -12,7 +12,7 @@ use super::tree::apply_batch;
 use super::work::BackgroundTask;
 use super::{Pipeline, PipelineEffect, ShardMessage};
 use crate::feed::FeedHub;
-use crate::handoff::committed::{BatchApplier, BatchTimes, CommittedBatch, ParallelApply};
+use crate::handoff::committed::{BatchTimes, CommittedBatch};
 use crate::tree::TreeState;
 use falconer_wire::batch::Batch;
 use std::collections::VecDeque;
@@ -60,11 +60,11 @@ enum Outcome {
 
 impl StageTask {
     /// Runs the task. `held` keeps the state between the tasks of a stream.
-    pub(super) fn run(self, held: &mut Option<Box<TreeState>>, parallel: Option<&mut ParallelApply>) -> StageResult {
+    pub(super) fn run(self, held: &mut Option<Box<TreeState>>) -> StageResult {
         StageResult(match self.0 {
             Step::Apply { state, batch, times, boot, server, feed } => {
                 let state = held.get_or_insert_with(|| state.expect("the first task of a stream carries the state"));
-                let committed = Arc::new(apply_batch(state, &BatchApplier::new(&batch, boot, server, Some(&feed)), parallel).timed(times));
+                let committed = Arc::new(apply_batch(state, batch, boot, server, &feed).timed(times));
                 Outcome::Applied { committed, memory_bytes: state.memory_bytes() }
             }
             Step::Return => Outcome::Returned(held.take().expect("only a lent state is recalled")),

@@ -91,7 +91,6 @@ impl SoloServer {
         };
         let mut server = SoloServer::start(SoloConfig { cluster: 1, replica: shard_config, node, state: state(), keeps_batches: true });
         server.shards[1].enable_write_lookups();
-        server.shards[1].enable_drafts();
         server
     }
 

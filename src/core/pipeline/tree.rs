@@ -1,7 +1,7 @@
 //! The server's single `TreeState`. It is only ever exposed at a batch boundary.
 
 use crate::feed::FeedHub;
-use crate::handoff::committed::{BatchApplier, CommittedBatch, ParallelApply};
+use crate::handoff::committed::CommittedBatch;
 use crate::integrity::DigestHistory;
 use crate::tree::snapshot::SnapshotLoadError;
 use crate::tree::{TreeState, TreeView};
@@ -14,9 +14,9 @@ const PARTS_PER_BATCH: usize = 2;
 const PARTS_PER_TICK: usize = 64;
 
 /// Applies a batch, after a share of the compaction work.
-pub(super) fn apply_batch(state: &mut TreeState, batch: &BatchApplier<'_>, parallel: Option<&mut ParallelApply>) -> CommittedBatch {
+pub(super) fn apply_batch(state: &mut TreeState, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
     state.compact(PARTS_PER_BATCH, false);
-    batch.apply(state, parallel)
+    CommittedBatch::apply(state, batch, boot, server, Some(feed))
 }
 
 /// The `TreeState`, its published view and its log position.
@@ -104,7 +104,7 @@ impl AppliedTree {
     /// Applies a batch: see [`CommittedBatch::apply`].
     pub(super) fn apply(&mut self, batch: Arc<Batch>, boot: u32, server: u16, feed: &FeedHub) -> CommittedBatch {
         self.move_to(batch.position());
-        let committed = apply_batch(self.state_mut(), &BatchApplier::new(&batch, boot, server, Some(feed)), None);
+        let committed = apply_batch(self.state_mut(), batch, boot, server, feed);
         self.view = committed.view().clone();
         committed
     }

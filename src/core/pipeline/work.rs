@@ -8,7 +8,7 @@ use super::apply::{LargeBatch, ValidationTask};
 use super::apply_stage::{StageResult, StageTask};
 use super::load::{LoadError, load_snapshot};
 use super::replacement::TreeReplacement;
-use crate::handoff::committed::{CommittedBatch, ParallelApply};
+use crate::handoff::committed::CommittedBatch;
 use crate::log::disk::{Disk, Errno};
 use crate::log::feed::{self, LogReadError, LogReaderMap};
 use crate::log::incoming::IncomingSnapshot;
@@ -16,7 +16,6 @@ use crate::log::outgoing::OutgoingSnapshots;
 use crate::log::repair::{self, CorruptRange, MissingBatch};
 use crate::log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
 use crate::log::{DiskFailure, LogJob};
-use crate::parallel::Workers;
 use crate::sequencer::ValidationResult;
 use crate::tree::snapshot::{SnapshotEncoder, SnapshotLoadError as BadTree};
 use crate::tree::{TreeScrub, TreeState, TreeView};
@@ -213,7 +212,6 @@ pub struct LaneWorker<D: Disk + Clone> {
     outgoing: OutgoingSnapshots,
     /// The state that is lent to the apply stage.
     staged: Option<Box<TreeState>>,
-    parallel: Option<ParallelApply>,
     /// Size of the snapshot chunks sent to a peer.
     pub piece_bytes: usize,
 }
@@ -227,15 +225,8 @@ impl<D: Disk + Clone> LaneWorker<D> {
             rejected: None,
             outgoing: OutgoingSnapshots::default(),
             staged: None,
-            parallel: None,
             piece_bytes: SNAPSHOT_CHUNK_BYTES,
         }
-    }
-
-    /// Lets the apply stage use these threads.
-    #[doc(hidden)]
-    pub fn set_apply_workers(&mut self, workers: Box<dyn Workers>) {
-        self.parallel = Some(ParallelApply::new(workers));
     }
 
     /// Runs the task and returns its result for the pipeline.
@@ -254,7 +245,7 @@ impl<D: Disk + Clone> LaneWorker<D> {
             }
             BackgroundTask::Check(check) => check.run(),
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
-            BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged, self.parallel.as_mut())),
+            BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
             BackgroundTask::Replace(replacement) => TaskResult::Replaced(replacement.make()),
             BackgroundTask::Feed { log, after, token } => TaskResult::Fed { token, batches: self.feed(&log, after)? },
             BackgroundTask::ReadPiece { peer, pointer, cluster, offset } => {

@@ -6,12 +6,11 @@
 //! Otherwise the sequencer ignores it.
 //!
 //! ```text
-//! record    kind u32 | bytes of the changes u16, and of the draft u16 | zxid of the view u64 | changes | draft | the submit record
+//! record    kind u32 | bytes of the changes u32 | zxid of the view u64 | changes | the submit record
 //! change    state of the parent u8, its fields if it exists | state of the node u8, its fields if it exists
 //! ```
 //! The prefix never leaves the process: it is dropped when a request is queued or forwarded.
 
-use super::drafts::Draft;
 use super::overlay::{AclView, NodeView};
 use crate::handoff::message::WITH_LOOKUPS;
 use crate::tree::{AclId, TreeView, path as paths};
@@ -28,10 +27,10 @@ const ABSENT: u8 = 1;
 const FOUND: u8 = 2;
 
 /// The membership and the quota statistics below this node change without an entry in the overlay.
-pub(super) const SYSTEM_PREFIX: &str = "/zookeeper";
+const SYSTEM_PREFIX: &str = "/zookeeper";
 
 /// A longer multi would take too much of the shard's loop iteration, and of its ring.
-pub(super) const MULTI_OPS_MAX: usize = 64;
+const MULTI_OPS_MAX: usize = 64;
 
 /// The result of one lookup, as of the zxid of the shard's view.
 #[derive(Clone, Copy)]
@@ -60,13 +59,11 @@ pub(super) struct ChangeLookups<'a> {
 pub(crate) struct ShardLookups<'a> {
     as_of: Zxid,
     changes: &'a [u8],
-    /// Empty if there is none.
-    draft: &'a [u8],
 }
 
 impl<'a> ShardLookups<'a> {
     /// Looks up the nodes that validating the request needs, and appends the prefix to `out`.
-    pub(crate) fn encode(view: &TreeView, request: &Request<'_>, draft: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn encode(view: &TreeView, request: &Request<'_>, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&u64::from(WITH_LOOKUPS).to_le_bytes());
         out.extend_from_slice(&view.applied().0.to_le_bytes());
@@ -80,10 +77,8 @@ impl<'a> ShardLookups<'a> {
             }
             change => encode_change(view, change, out),
         }
-        let lengths =
-            [out.len() - start - HEADER_BYTES, draft.len()].map(|len| u16::try_from(len).expect("both are bounded").to_le_bytes());
-        out[start + 4..start + 8].copy_from_slice(lengths.as_flattened());
-        out.extend_from_slice(draft);
+        let bytes = (out.len() - start - HEADER_BYTES) as u32;
+        out[start + 4..start + 8].copy_from_slice(&bytes.to_le_bytes());
     }
 
     /// Splits a record from a shard into its lookups, if it has any, and the rest. Panics if the prefix is malformed.
@@ -93,14 +88,8 @@ impl<'a> ShardLookups<'a> {
             return (None, record);
         };
         let word = |index: usize| u64::from_le_bytes(header.as_chunks().0[index]);
-        let (changes, rest) = rest.split_at(((word(0) >> 32) as u16).into());
-        let (draft, rest) = rest.split_at((word(0) >> 48) as usize);
-        (Some(ShardLookups { as_of: Zxid(word(1)), changes, draft }), rest)
-    }
-
-    #[inline]
-    pub(crate) fn draft(&self) -> Option<Draft<'a>> {
-        Draft::decode(self.draft, self.as_of)
+        let (changes, rest) = rest.split_at((word(0) >> 32) as usize);
+        (Some(ShardLookups { as_of: Zxid(word(1)), changes }), rest)
     }
 
     /// Returns whether the shard has looked up every change of a multi with `count` of them.
@@ -151,7 +140,7 @@ fn encode_change(view: &TreeView, change: &Request<'_>, out: &mut Vec<u8>) {
     };
 }
 
-pub(super) fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {
+fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] {
     let pair = |low: u32, high: u32| u64::from(low) | u64::from(high) << 32;
     [
         node.czxid.0,
@@ -168,7 +157,7 @@ pub(super) fn encode_node(node: &NodeView, acl: AclId) -> [[u8; 8]; NODE_WORDS] 
 }
 
 #[inline]
-pub(super) fn decode_node(fields: &NodeFields) -> NodeView {
+fn decode_node(fields: &NodeFields) -> NodeView {
     let word = |index: usize| u64::from_le_bytes(fields.as_chunks().0[index]);
     let (low, high) = (|index| word(index) as u32, |index| (word(index) >> 32) as u32);
     NodeView {

@@ -3,7 +3,6 @@
 //! Performs the checks of ZooKeeper's PrepRequestProcessor in the same order, against the `TreeState` plus the overlay of proposed changes.
 //! There is one function per kind of write. The result goes into the batch unchanged; nothing is applied here.
 
-pub(crate) mod drafts;
 pub(crate) mod extension_writes;
 pub(crate) mod lookups;
 mod outcome;

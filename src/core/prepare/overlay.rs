@@ -213,18 +213,6 @@ impl Overlay {
         }
     }
 
-    /// Returns false if a path with this hash may have an applied or proposed change after `zxid`.
-    #[inline]
-    pub(super) fn is_unchanged_since(&self, hash: u64, zxid: Zxid) -> bool {
-        self.newest.find(hash, |number| self.steps.get(*number).hash == hash).is_none()
-            && self.applied_changes.is_unchanged_since(hash, zxid)
-    }
-
-    /// Returns all entries, oldest first.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (OverlayKey<'_>, Option<&NodeView>)> {
-        self.steps.queue.iter().map(|step| (OverlayKey { path: self.steps.path(step), hash: step.hash }, step.node.as_ref()))
-    }
-
     /// Returns whether a node of the `TreeState` that has no overlay entry is deleted by the proposed close of its `owner` session.
     pub fn is_owner_closing(&self, owner: i64) -> bool {
         self.removals.take(owner)

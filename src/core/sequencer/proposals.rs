@@ -6,7 +6,7 @@ use crate::zab::Zab;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder, BatchFull, LogPosition};
 use falconer_wire::limits::BATCH_BYTES_POOLED;
-use falconer_wire::txn::{Origin, Txn};
+use falconer_wire::txn::Txn;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -99,15 +99,6 @@ impl Proposals {
             self.open.push(txn).expect("the limits guarantee that one transaction fits an empty batch");
         }
         self.last = txn.zxid;
-    }
-
-    /// See [`BatchBuilder::push_encoded`].
-    pub(super) fn push_encoded(&mut self, txn: &[u8], zxid: Zxid, time_ms: i64, origin: &Origin, zab: &Zab) {
-        if self.open.push_encoded(txn, zxid, time_ms, origin) == Err(BatchFull) {
-            self.close(zab);
-            self.open.push_encoded(txn, zxid, time_ms, origin).expect("a small transaction fits an empty batch");
-        }
-        self.last = zxid;
     }
 
     /// Continues with a batch that holds only the transaction `zxid`.

@@ -249,15 +249,6 @@ impl Sequencer {
             let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
             self.log_identity(submit.session, &ids, wall_ms);
         }
-        if let Some(draft) = lookups.and_then(ShardLookups::draft)
-            && draft.operations() < self.config.large_step_nodes
-            && (submit.local.is_none() || self.owners.owner(submit.session, state).is_some())
-            && self.prepare.is_current(&draft, state, submit.session)
-        {
-            let zxid = self.next_zxid();
-            let txn = self.prepare.adopt(&draft, zxid, wall_ms);
-            return self.proposals.push_encoded(txn, zxid, wall_ms, origin, &self.zab);
-        }
         let request = Request::decode(submit.opcode, submit.body).expect("request was validated on arrival");
         let local = submit.local.filter(|_| self.owners.owner(submit.session, state).is_none());
         let upgrading = self.config.local.upgrading;

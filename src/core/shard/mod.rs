@@ -60,7 +60,6 @@ pub use metrics::{EnsembleAuthCounts, ShardStats};
 use crate::feed::ChangeHistory;
 use crate::handoff::message::ToSequencer;
 use crate::keeper::KeeperProfile;
-use crate::prepare::drafts::Drafter;
 use crate::tree::TreeView;
 use crate::watch::Watches;
 use client_limit::ClientLimit;
@@ -87,7 +86,6 @@ pub struct Shard {
     quorum_lost: bool,
     restore_enabled: bool,
     write_lookups_enabled: bool,
-    drafter: Option<Box<Drafter>>,
     /// This server began the epoch of the last applied transaction.
     is_on_leader: bool,
     /// Outstanding requests on the other shards, as last reported.
@@ -141,7 +139,6 @@ impl Shard {
             quorum_lost: false,
             restore_enabled: true,
             write_lookups_enabled: false,
-            drafter: None,
             is_on_leader: false,
             outstanding_elsewhere: 0,
             queued_limit_reached_ms: None,
@@ -336,12 +333,6 @@ impl Shard {
     /// Makes this shard look up the nodes of its writes for the sequencer. Its records then have a prefix that only a `Pipeline` accepts.
     pub fn enable_write_lookups(&mut self) {
         self.write_lookups_enabled = true;
-    }
-
-    /// Also validates multis while write lookups are enabled: see `prepare::drafts`. Call after [`Shard::set_keeper_profile`].
-    #[doc(hidden)]
-    pub fn enable_drafts(&mut self) {
-        self.drafter = Some(Box::new(Drafter::new(self.config.auth.clone(), self.keeper.rules)));
     }
 
     /// Replaces the rate limits.

@@ -283,8 +283,7 @@ impl Shard {
             jute::write_string(&mut echo, path);
         }
         if self.looks_up_writes() {
-            let draft = self.drafter.as_mut().and_then(|drafter| drafter.draft(&self.state, conn.session, &conn.ids, &request));
-            self.submits.attach_lookups(&self.state, &request, draft.unwrap_or_default());
+            self.submits.attach_lookups(&self.state, &request);
         }
         self.submit(conn, xid, op, body, &echo, cost);
         self.metrics.sample(conn, &conn.ids, frame, 0, cost, self.now_us);

@@ -82,8 +82,8 @@ impl SubmitQueue {
     }
 
     /// Looks up the nodes of the request that is queued next.
-    pub(super) fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>, draft: &[u8]) {
-        ShardLookups::encode(view, request, draft, &mut self.lookups);
+    pub(super) fn attach_lookups(&mut self, view: &TreeView, request: &Request<'_>) {
+        ShardLookups::encode(view, request, &mut self.lookups);
     }
 
     /// Queues a request. Returns its sequence number and the size of the identities sent with it, once per leader generation.

@@ -4,4 +4,3 @@ pub mod disk;
 pub mod log_model;
 pub mod power;
 pub mod random;
-pub mod workers;

@@ -95,7 +95,7 @@ impl AclLists {
 
 /// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
 pub(super) struct AclTable {
-    /// Number of nodes that refer to each ACL. Those of the open ACL are not counted.
+    /// Number of nodes that refer to each ACL.
     refs: Slab<u32>,
     /// ACL ids by keyed content hash.
     by_content: SlotIndex,
@@ -205,20 +205,19 @@ impl AclTable {
 
     /// Returns whether every ACL is referenced.
     pub(super) fn all_used(&self) -> bool {
-        self.by_content.slots().all(|id| AclId(id) == AclId::OPEN || *self.refs.get(id) > 0)
+        self.by_content.slots().all(|id| *self.refs.get(id) > 0)
     }
 
     pub(super) fn add_ref(&mut self, id: AclId) -> AclId {
-        *self.refs.get_mut(id.0) += u32::from(id != AclId::OPEN);
+        *self.refs.get_mut(id.0) += 1;
         id
     }
 
-    /// `id` must not be the open ACL.
     pub(super) fn drop_ref(&mut self, id: AclId) {
         let refs = self.refs.get_mut(id.0);
         assert!(*refs > 0, "ACL {} has no references", id.0);
         *refs -= 1;
-        if *refs == 0 {
+        if *refs == 0 && id != AclId::OPEN {
             self.unused.push(id.0);
         }
     }

@@ -13,8 +13,7 @@ use super::owner::{NodeOwner, is_session};
 use super::path::HashedPath;
 use super::reap::ReapKey;
 use super::removal::Removal;
-use super::session::{OwnedEphemeral, SessionRecord, native};
-use super::shared::SharedUpdate;
+use super::session::{SessionRecord, native};
 use super::totals::SubtreeTotals;
 use super::view::MEMBERSHIP_VERSION;
 use super::view::TreeRoot;
@@ -200,14 +199,14 @@ impl TreeState {
     #[inline(always)]
     pub(super) fn remove_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
         if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.removed) {
-            self.update(SharedUpdate::NotReapable(number, due));
+            self.reap.remove(number, due);
         }
     }
 
     #[inline(always)]
     pub(super) fn add_stat(&mut self, node: HeapHandle, extra: Option<&NodeExtra>, path_hash: u64) {
         if let Some((number, due)) = self.queue_stat(node, extra, path_hash, |pending| &mut pending.added) {
-            self.update(SharedUpdate::Reapable(number, due));
+            self.reap.insert(number, due);
         }
     }
 
@@ -254,7 +253,7 @@ impl TreeState {
         if self.digest().is_some() {
             let item = digest::data_item(path, data);
             if data.is_some_and(|data| data.len() >= digest::LONG_DATA_BYTES) {
-                self.update(SharedUpdate::AddLongData((location.key, path.hash), item.to_ne_bytes()));
+                self.long_data.insert((location.key, path.hash), item);
             }
             self.digest_with(|all| all.wrapping_add(item));
         }
@@ -265,7 +264,7 @@ impl TreeState {
     pub(super) fn undigest_data(&mut self, location: NodeLocation, path: HashedPath<'_>) {
         if self.digest().is_some() {
             let is_long = self.node(location.handle).data_bytes() >= digest::LONG_DATA_BYTES;
-            let known = if is_long { self.take_long_data(location, path.hash) } else { None };
+            let known = if is_long { self.long_data.remove(&(location.key, path.hash)) } else { None };
             let item = known.unwrap_or_else(|| self.node(location.handle).data_item(path));
             self.digest_with(|all| all.wrapping_sub(item));
         }
@@ -394,7 +393,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     fn intern(&mut self, acl: &ArchivedAclOption<'t>) -> AclId {
-        acl.as_ref().map_or(AclId::OPEN, |list| self.state.intern_acl(list, self.zxid))
+        let TreeState { acls, view, .. } = &mut *self.state;
+        match acl.as_ref() {
+            None => acls.add_ref(AclId::OPEN),
+            Some(list) => acls.intern(&mut view.acls, list.iter().map(|a| (a.perms.to_native() as i32, &*a.scheme, &*a.id))),
+        }
     }
 
     fn create(
@@ -407,10 +410,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     ) -> ApplyResult<NodeLocation> {
         let (hashed @ HashedPath { path, .. }, parent_path, name, key) = (target.node, target.parent.path, target.name(), target.key);
         let (parent, mut record) = self.parent_of_new(target)?;
-        let is_ephemeral = is_session(owner);
-        if is_ephemeral {
-            self.session(owner)?;
-        }
+        let session = is_session(owner).then(|| self.session(owner)).transpose()?;
         self.reserve_name(name, &mut record, parent_creates)?;
         self.state.open_parent(parent, &record, target.parent);
         let (data_bytes, acl, parent_acl) = (data.map_or(0, <[u8]>::len), self.intern(acl), self.state.node(record.node).acl_id());
@@ -432,10 +432,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
         }
         self.state.after_stat_change(location.handle, hashed);
         self.state.digest_data(location, hashed, data);
-        if is_ephemeral {
+        if let Some(session) = session {
             let number = self.state.node(location.handle).node().number();
-            self.state.view.root.ephemeral_count += 1;
-            self.state.update(SharedUpdate::Own(OwnedEphemeral { session: owner, number, weight: totals.weight }));
+            let (heap, root) = self.state.parts();
+            root.ephemeral_count += 1;
+            root.sessions.own(heap, owner, session, number, path);
         }
         self.state.view.quotas.node_created(path);
         if self.want.paths {
@@ -508,7 +509,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let (heap, root) = self.state.parts();
         root.nodes.rewrite(heap, &mut location, &NodeHeader { acl: acl.0, ..fields }, None);
         self.state.after_stat_change(location.handle, hashed);
-        self.state.release_acl(AclId(fields.acl));
+        self.state.acls.drop_ref(AclId(fields.acl));
         Ok(location)
     }
 

@@ -30,8 +30,6 @@ impl TreeState {
     /// Like [`TreeState::tidy`], but tolerates more waste unless the server `is_idle`.
     pub(crate) fn compact(&mut self, parts: usize, is_idle: bool) -> bool {
         if self.compaction.is_none() && self.heap.close_sparse_chunks(is_idle) {
-            // Their free slots may be in the closed chunks.
-            self.drop_forks();
             self.compaction = Some(CompactionCursor::Nodes(0));
         }
         let continues = self.acls.free_unused(&mut self.view.acls, parts * ACL_BYTES_PER_PART) || self.compaction.is_some();
@@ -53,7 +51,6 @@ impl TreeState {
 
     /// Releases the empty chunks that are kept for future writes. Call when the server is idle.
     pub fn drop_spares(&mut self) {
-        self.drop_forks();
         self.heap.free_recent();
         self.heap.release_spare();
     }

@@ -15,10 +15,8 @@
 //!    its old object or a different one.
 
 mod chunks;
-mod fork;
 mod memory;
 
-pub(super) use fork::{HeapMerge, HeapTrunk};
 pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
 use super::versions::{VersionRef, VersionTracker};
@@ -123,11 +121,6 @@ impl<'a> HeapRef<'a> {
         self.header(handle) >> LEN_BITS
     }
 
-    /// Returns the size of the object's slot, or 0 for a large object.
-    fn stride(self, handle: HeapHandle) -> usize {
-        (self.header(handle) & ((1 << LEN_BITS) - 1)) as usize
-    }
-
     #[inline]
     fn header(self, handle: HeapHandle) -> u64 {
         // SAFETY: the handle points to a header, which is not written during the object's lifetime.
@@ -197,12 +190,10 @@ impl HeapReader {
     }
 }
 
-/// The writer of a heap, or one of its [forks](fork).
+/// The writer of a heap.
 pub(super) struct Heap {
     region: Arc<HeapRegion>,
     chunks: ChunkAllocator,
-    /// Set in a fork, which has no chunks of its own.
-    trunk: Option<HeapTrunk>,
     /// Recently freed slots by stride, and their total size. Their chunks still count them as used. Most objects replace one of the same
     /// size, and these stacks pass a slot on without reading it.
     recent: Box<[Vec<HeapHandle>; SMALL_WORDS + 1]>,
@@ -231,14 +222,10 @@ fn stride(words: usize) -> usize {
 
 impl Heap {
     pub(super) fn new() -> Heap {
-        Heap::in_region(Arc::new(HeapRegion::reserve()))
-    }
-
-    fn in_region(region: Arc<HeapRegion>) -> Heap {
+        let region = Arc::new(HeapRegion::reserve());
         Heap {
             chunks: ChunkAllocator::new(region.clone()),
             region,
-            trunk: None,
             recent: Box::new([const { Vec::new() }; SMALL_WORDS + 1]),
             recent_words: 0,
             building: 1,
@@ -330,7 +317,6 @@ impl Heap {
                 self.recent_words -= stride;
                 handle
             }
-            None if self.trunk.is_some() => self.refill(stride),
             None => self.chunks.take(stride, false),
         };
         // SAFETY: the slot is `stride` words long and unreachable from any version.
@@ -362,9 +348,6 @@ impl Heap {
     }
 
     fn add_large(&mut self, large: LargeObject) -> HeapHandle {
-        if let Some(trunk) = &self.trunk {
-            return trunk.lock().add_large(large);
-        }
         let handle = self.chunks.take_large(large.words);
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.
@@ -445,9 +428,7 @@ impl Heap {
 
     #[inline(never)]
     fn discard(&mut self, handle: HeapHandle) {
-        if self.trunk.is_some() {
-            self.discard_in_fork(handle);
-        } else if self.keep_for_reuse(handle).is_none() {
+        if self.keep_for_reuse(handle).is_none() {
             self.chunks.free(handle);
         }
     }

@@ -21,9 +21,6 @@ mod compaction;
 mod deep_tests;
 mod digest;
 mod flip;
-mod fork;
-#[cfg(test)]
-mod fork_tests;
 mod heap;
 pub(crate) mod index;
 #[cfg(test)]
@@ -47,7 +44,6 @@ mod resolve;
 mod scrub;
 mod search;
 mod session;
-mod shared;
 pub(crate) mod slab;
 pub mod snapshot;
 mod table;
@@ -61,7 +57,6 @@ pub use acl::{AclId, PERMS_ALL};
 pub use apply::{ApplyOptions, ApplyOutput, ChangeKind, NodeChange, OpResult};
 #[doc(hidden)]
 pub use flip::BitFlip;
-pub(crate) use fork::is_forkable;
 pub use heap::{PrefaultTask, set_huge_pages, set_prefaulter};
 pub(crate) use prefetch::TxnPrefetcher;
 pub use quota::{Quota, QuotaValues};
@@ -96,7 +91,7 @@ pub struct TreeState {
     acls: AclTable,
     reap: ReapIndex,
     /// Cached hashes of long data ([`digest::LONG_DATA_BYTES`]), keyed by the secret and the public hash of the path.
-    long_data: Arc<BTreeMap<(u64, u64), u128>>,
+    long_data: BTreeMap<(u64, u64), u128>,
     /// Position of the compaction in progress, if any.
     compaction: Option<compaction::CompactionCursor>,
     parents: parents::OpenParents,
@@ -106,9 +101,6 @@ pub struct TreeState {
     unindexed: replay::UnindexedNodes,
     /// By server id: the disk that was admitted last, and the zxid of its first admission. Snapshots do not include this.
     admissions: BTreeMap<u16, (u128, Zxid)>,
-    forks: Option<fork::TreeForks>,
-    /// Set if this state is itself a fork.
-    fork_log: Option<shared::ForkLog>,
 }
 
 impl Deref for TreeState {
@@ -131,15 +123,16 @@ impl TreeState {
     pub fn with_seed(with_digest: bool, seed: u64) -> TreeState {
         let mut state = TreeState::empty(with_digest, seed);
         let read_only = state.acls.intern_read_only(&mut state.view.acls);
+        let open = state.acls.add_ref(AclId::OPEN);
         let (heap, root) = state.parts();
-        let node = NodeBlock::store(heap, &NodeHeader::of(Zxid::ZERO, 0, AclId::OPEN.0, nodes::ROOT), "", Some(b""));
+        let node = NodeBlock::store(heap, &NodeHeader::of(Zxid::ZERO, 0, open.0, nodes::ROOT), "", Some(b""));
         let mut top = root.nodes.location_of(node, path::ROOT);
         root.nodes.index(heap, top);
         assert_eq!(root.nodes.number(heap, &mut top), nodes::ROOT);
         root.data_bytes = path::ROOT.len() as u64;
         let mut parent = nodes::ROOT;
         for path in ["/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
-            let acl = if path == "/zookeeper/config" { read_only } else { AclId::OPEN };
+            let acl = if path == "/zookeeper/config" { read_only } else { state.acls.add_ref(AclId::OPEN) };
             let init = NodeInit { head: NodeHeader::of(Zxid::ZERO, 0, acl.0, parent), owner: 0, name: path::name(path), data: Some(b"") };
             let totals = SubtreeTotals::of_node(path, 0);
             if parent != nodes::ROOT {
@@ -171,7 +164,8 @@ impl TreeState {
     }
 
     fn empty(with_digest: bool, seed: u64) -> TreeState {
-        let mut heap = Heap::new();
+        let (mut heap, mut acls) = (Heap::new(), AclLists::default());
+        let table = AclTable::new(&mut acls, seed);
         let root = TreeRoot {
             nodes: NodeStore::new(&mut heap, seed),
             sessions: SessionStore::default(),
@@ -181,13 +175,6 @@ impl TreeState {
             data_bytes: 0,
             skipped: 0,
         };
-        TreeState::over(heap, root)
-    }
-
-    /// Returns a state without ACLs, quotas or indexes.
-    fn over(heap: Heap, root: TreeRoot) -> TreeState {
-        let (seed, mut acls) = (root.nodes.seed(), AclLists::default());
-        let table = AclTable::new(&mut acls, seed);
         let view = TreeView {
             reader: heap.own_reader(),
             acls,
@@ -210,8 +197,6 @@ impl TreeState {
             pending_stats,
             unindexed,
             admissions: BTreeMap::new(),
-            forks: None,
-            fork_log: None,
         }
     }
 

@@ -340,13 +340,8 @@ fn borrow<'a>(change: &'a OwnedChange, list: &'a [Acl]) -> Change<'a> {
 /// Builds a batch that holds one transaction.
 pub(super) fn batch_of(zxid: Zxid, op: &OwnedOp) -> Batch {
     let mut builder = BatchBuilder::default();
-    push_txn(&mut builder, zxid, origin(zxid), op);
-    builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED))
-}
-
-pub(super) fn push_txn(builder: &mut BatchBuilder, zxid: Zxid, origin: Origin, op: &OwnedOp) {
     let mut push = |session: i64, op: Op<'_>| {
-        builder.push(&Txn { zxid, time_ms: time_ms(zxid), session, origin, op }).unwrap();
+        builder.push(&Txn { zxid, time_ms: time_ms(zxid), session, origin: origin(zxid), op }).unwrap();
     };
     match op {
         OwnedOp::One(change) => with_change(change, |c| push(1, Op::Change(c))),
@@ -363,6 +358,7 @@ pub(super) fn push_txn(builder: &mut BatchBuilder, zxid: Zxid, origin: Origin, o
         OwnedOp::Close(id) => push(*id, Op::CloseSession),
         OwnedOp::Error => push(1, Op::Error { code: Code::NO_NODE }),
     }
+    builder.close(9, Zxid::ZERO, 7, AlignedBuf::with_capacity(BATCH_BYTES_POOLED))
 }
 
 /// Applies one transaction and checks its results and notifications.

@@ -9,9 +9,9 @@
 //! This module knows nothing of transactions. An operation that would break the tree's structure panics.
 
 use super::block::{NONE, NodeBlock, NodeHeader, is_path};
-use super::heap::{Heap, HeapHandle, HeapMerge, HeapRef};
+use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::{BTreeIter, HeapBTree};
-use super::table::{FreeNumbers, RECORD_WORDS, RecordTable};
+use super::table::{RECORD_WORDS, RecordTable};
 use super::totals::SubtreeTotals;
 use super::trie::{NODE_LINES, TOGETHER, Trie};
 use falconer_wire::text;
@@ -474,20 +474,16 @@ impl NodeStore {
         });
     }
 
-    /// Removes a node whose descendants have all been removed. The caller then frees its number, and unlinks it from its parent or
-    /// removes the parent too.
+    /// Removes a node whose descendants have all been removed. The caller then unlinks it from its parent or removes the parent too.
     #[inline]
     pub(super) fn remove(&mut self, heap: &mut Heap, location: NodeLocation, extra: Option<&NodeExtra>) {
         if let Some(&NodeExtra { mut children, .. }) = extra {
             children.clear(heap);
+            self.extras.remove(heap, NodeBlock::at(heap.mem(), location.handle).number());
         }
         self.index.remove(heap, location.key, location.handle);
         heap.retire(location.handle);
         self.len -= 1;
-    }
-
-    pub(super) fn free_number(&mut self, heap: &mut Heap, number: u32) {
-        self.extras.remove(heap, number);
     }
 
     /// Returns the child names in order, starting after `after` if it is given.
@@ -504,29 +500,5 @@ impl NodeStore {
             self.index.nodes_around(mem, next).0.for_each(|handle| mem.prefetch(handle, NODE_LINES));
         }
         (nodes.map(move |handle| NodeBlock::at(mem, handle)), next)
-    }
-}
-
-/// See [`super::fork`].
-impl NodeStore {
-    /// See [`RecordTable::restock`].
-    pub(super) fn restock(&mut self, heap: &mut Heap, list: &mut FreeNumbers, len_min: u32, len_max: u32) {
-        self.extras.restock(heap, list, len_min, len_max);
-    }
-
-    /// Every change reaches one of the two roots.
-    pub(super) fn is_published(&self, heap: &Heap) -> bool {
-        !self.index.is_new(heap) && !self.extras.is_new(heap)
-    }
-
-    pub(super) fn fork(self, free: FreeNumbers) -> NodeStore {
-        NodeStore { extras: self.extras.fork(free), ..self }
-    }
-
-    /// Adds the changes that lead from `base` to `fork`, and returns the fork's free numbers.
-    pub(super) fn merge(&mut self, merge: &mut HeapMerge<'_>, base: &NodeStore, fork: &NodeStore) -> FreeNumbers {
-        self.len = self.len + fork.len - base.len;
-        self.index.merge(merge, base.index, fork.index);
-        self.extras.merge(merge, base.extras, fork.extras)
     }
 }

@@ -11,7 +11,6 @@ use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
 use super::quota::{self, PendingQuotaUsage};
 use super::session::OwnedEphemeral;
-use super::shared::SharedUpdate;
 use super::totals::SubtreeTotals;
 use super::trie::TOGETHER;
 use super::{ChangePath, TreeState};
@@ -159,17 +158,16 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             if !self.ends_session {
                 self.owned.push(OwnedEphemeral { session, number, weight: gone.weight });
             }
-            state.view.root.nodes.free_number(&mut state.heap, number);
         } else if number != NONE {
+            state.release_totals_of(number);
             state.close_parent(number);
-            state.release_number(number);
         }
         state.remove_stat(location.handle, extra, hash);
         state.undigest_data(location, hashed);
         let (heap, root) = state.parts();
         root.nodes.remove(heap, location, extra);
         root.data_bytes -= path.len() as u64 + gone.data_bytes;
-        state.release_acl(acl);
+        state.acls.drop_ref(acl);
         state.view.quotas.node_deleted(&path);
         state.count_later(&mut self.uncounted, &path, -1, -(gone.data_bytes as i64));
         self.step.out.changes.push(NodeChange { kind: ChangeKind::Deleted, path, acl, parent_acl });
@@ -188,7 +186,8 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     fn finish(&mut self) {
         self.step.state.count_now(&mut self.uncounted);
         if !self.owned.is_empty() {
-            self.step.state.update(SharedUpdate::Disown(std::mem::take(&mut self.owned)));
+            let (heap, root) = self.step.state.parts();
+            root.sessions.disown(heap, &mut self.owned);
         }
         if !self.step.want.paths {
             self.step.out.changes.clear();

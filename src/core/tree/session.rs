@@ -4,6 +4,7 @@
 
 use super::heap::{Heap, HeapHandle, HeapRef};
 use super::ordered::HeapBTree;
+use super::path;
 use falconer_wire::txn::{ArchivedOrigin, Origin};
 
 const WORDS: usize = 8;
@@ -33,7 +34,7 @@ impl SessionRecord {
         self.node_count as usize
     }
 
-    /// Returns the total [`super::path::weight`] of the session's ephemeral nodes.
+    /// Returns the total [`path::weight`] of the session's ephemeral nodes.
     pub fn ephemeral_weight(&self) -> usize {
         self.weight as usize
     }
@@ -147,13 +148,12 @@ impl SessionStore {
         }
     }
 
-    /// Adds a new node to its session, which must exist.
-    pub(super) fn own(&mut self, heap: &mut Heap, node: OwnedEphemeral) {
-        let mut session = self.get(heap.mem(), node.session).expect("the owner of a new node exists");
-        session.nodes.insert(heap, &node.number.to_be_bytes(), 0);
+    /// Adds the node with this number to the session's ephemeral nodes.
+    pub(super) fn own(&mut self, heap: &mut Heap, id: i64, mut session: SessionRecord, number: u32, path: &str) {
+        session.nodes.insert(heap, &number.to_be_bytes(), 0);
         session.node_count += 1;
-        session.weight = session.weight.wrapping_add(node.weight);
-        self.put(heap, node.session, &session);
+        session.weight = session.weight.wrapping_add(path::weight(path));
+        self.put(heap, id, &session);
     }
 
     /// Removes deleted nodes from their sessions.

@@ -1,7 +1,7 @@
 //! A copy-on-write radix tree in the heap that maps numbers to opaque fixed-size records. It assigns the numbers and reuses freed ones
 //! first.
 
-use super::heap::{Heap, HeapHandle, HeapMerge, HeapRef, PAGE_WORDS};
+use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
 use super::trie::TOGETHER;
 
 /// Words of one record.
@@ -19,19 +19,13 @@ pub(super) struct RecordTable {
     height: u32,
     /// Lowest number that has never been assigned.
     next: u32,
-    free: FreeNumbers,
-}
-
-/// A list of free numbers, linked through the first word of their records.
-#[derive(Clone, Copy, Default)]
-pub(super) struct FreeNumbers {
-    head: u32,
-    len: u32,
+    /// Head of the free list, which is linked through the first word of each free record. A value of `next` or more ends the list.
+    free: u32,
 }
 
 impl RecordTable {
     pub(super) fn new(heap: &mut Heap) -> RecordTable {
-        RecordTable { root: heap.alloc_zeroed(PAGE_WORDS), height: 0, next: 0, free: FreeNumbers::default() }
+        RecordTable { root: heap.alloc_zeroed(PAGE_WORDS), height: 0, next: 0, free: u32::MAX }
     }
 
     #[inline]
@@ -92,9 +86,9 @@ impl RecordTable {
 
     /// Adds a record and returns its number.
     pub(super) fn insert(&mut self, heap: &mut Heap, record: [u64; RECORD_WORDS]) -> u32 {
-        let number = if self.free.len > 0 {
-            let number = self.free.head;
-            self.free = FreeNumbers { head: self.get(heap.mem(), number)[0] as u32, len: self.free.len - 1 };
+        let number = if self.free < self.next {
+            let number = self.free;
+            self.free = self.get(heap.mem(), number)[0] as u32;
             number
         } else {
             assert!(self.next < u32::MAX, "more than 4 billion records");
@@ -115,72 +109,14 @@ impl RecordTable {
         let free = self.free;
         let record = self.get_mut(heap, number);
         record.fill(0);
-        record[0] = u64::from(free.head);
-        self.free = FreeNumbers { head: number, len: free.len + 1 };
+        record[0] = u64::from(free);
+        self.free = number;
     }
 
     /// Returns an exclusive upper bound of all assigned numbers.
     pub(super) fn numbers(self) -> u32 {
         self.next
     }
-}
-
-/// Forks. Each has its own list of free numbers, so that the table does not grow while they run.
-impl RecordTable {
-    /// Moves numbers between the table's own list and `list`, until the length of that is within the bounds.
-    pub(super) fn restock(&mut self, heap: &mut Heap, list: &mut FreeNumbers, len_min: u32, len_max: u32) {
-        while list.len < len_min {
-            let number = self.insert(heap, [0; RECORD_WORDS]);
-            std::mem::swap(&mut self.free, list);
-            self.remove(heap, number);
-            std::mem::swap(&mut self.free, list);
-        }
-        while list.len > len_max {
-            std::mem::swap(&mut self.free, list);
-            let number = self.insert(heap, [0; RECORD_WORDS]);
-            std::mem::swap(&mut self.free, list);
-            self.remove(heap, number);
-        }
-    }
-
-    /// Returns whether the table has changed since the last version was published.
-    pub(super) fn is_new(self, heap: &Heap) -> bool {
-        heap.is_new(self.root)
-    }
-
-    pub(super) fn fork(self, free: FreeNumbers) -> RecordTable {
-        RecordTable { free, ..self }
-    }
-
-    /// Adds the changes that lead from the published `base` to `fork`, and returns the fork's free numbers.
-    pub(super) fn merge(&mut self, merge: &mut HeapMerge<'_>, base: RecordTable, fork: RecordTable) -> FreeNumbers {
-        assert_eq!(fork.next, self.next, "a fork has enough free numbers");
-        self.root = merge_block(merge, [base.root, self.root, fork.root], self.height);
-        fork.free
-    }
-}
-
-#[inline(always)]
-fn merge_block(merge: &mut HeapMerge<'_>, blocks @ [base, own, fork]: [HeapHandle; 3], height: u32) -> HeapHandle {
-    if (own != base) & (fork != base) {
-        merge_conflict(merge, blocks, height);
-    }
-    if own == base { fork } else { own }
-}
-
-fn merge_conflict(merge: &mut HeapMerge<'_>, blocks: [HeapHandle; 3], height: u32) {
-    let [base, mut own, fork] = blocks.map(|block| *merge.heap.mem().page(block));
-    if height > 0 {
-        (0..PAGE_WORDS).for_each(|at| own[at] = merge_block(merge, [base[at], own[at], fork[at]].map(HeapHandle::of), height - 1).bits());
-    } else {
-        for record in (0..1 << LEAF_BITS).map(leaf_range).filter(|record| fork[record.clone()] != base[record.clone()]) {
-            assert_eq!(own[record.clone()], base[record.clone()], "forks change different records");
-            own[record.clone()].copy_from_slice(&fork[record]);
-        }
-    }
-    *merge.heap.page_mut(blocks[1]) = own;
-    merge.replaced_twice(blocks[0]);
-    merge.heap.retire(blocks[2]);
 }
 
 fn child_index(number: u32, shift: u32) -> usize {

@@ -5,7 +5,6 @@
 //! records lack, and sums them for each ancestor on first use, so the totals that it returns are always exact.
 
 use super::nodes::{NodeExtra, ROOT};
-use super::shared::SharedUpdate;
 use super::{TreeState, TreeView, path};
 use crate::id_map::IdMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -137,15 +136,10 @@ impl TreeState {
     /// Adds `change`, which happened at `path`, to the totals of its ancestor `number` and of all further ancestors.
     #[inline]
     pub(super) fn add_to_totals(&mut self, number: u32, change: SubtreeTotals, path: &str) {
-        self.update(SharedUpdate::Totals { number, change, path_bytes: path.len() });
-    }
-
-    #[inline]
-    pub(super) fn defer_totals(&mut self, number: u32, change: SubtreeTotals, path_bytes: usize) {
         let (writer, deferred) = (&mut self.totals_writer, &mut self.view.totals);
         let (word, bit) = writer.bit_of(number);
         let is_first = std::mem::replace(word, *word | bit) & bit == 0;
-        writer.path_bytes += if is_first || path_bytes > SHORT_PATH_BYTES_MAX { path_bytes } else { 0 };
+        writer.path_bytes += if is_first || path.len() > SHORT_PATH_BYTES_MAX { path.len() } else { 0 };
         deferred.by_ancestor.take();
         match deferred.unpublished.last_mut() {
             Some((last, sum)) if *last == number => *sum = sum.plus(change),
@@ -156,7 +150,7 @@ impl TreeState {
         }
     }
 
-    /// Call before a number is freed.
+    /// Call before a numbered node is removed, because its number may be reused.
     pub(super) fn release_totals_of(&mut self, number: u32) {
         let (word, bit) = self.totals_writer.bit_of(number);
         if *word & bit != 0 {

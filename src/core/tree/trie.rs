@@ -8,8 +8,6 @@
 //! ```
 //! The trie stores no paths: the caller compares them and must not insert duplicates.
 
-mod merge;
-
 use super::heap::{Heap, HeapHandle, HeapRef, PAGE_WORDS};
 use smallvec::SmallVec;
 

@@ -99,11 +99,6 @@ impl<V, T> VersionTracker<V, T> {
         self.retired.len()
     }
 
-    /// Removes the objects that were retired since the newest version.
-    pub(super) fn drain_retired(&mut self) -> impl Iterator<Item = T> {
-        self.retired.full.drain(..).flatten().chain(self.retired.top.drain(..))
-    }
-
     /// Reclaims versions that are no longer held. Objects that only such a version reached go to `unreachable`; the others pass to the preceding
     /// version. `created_in` returns the first version that reached an object. Processes at most `most` objects per call.
     pub(super) fn reclaim(&mut self, mut most: usize, created_in: impl Fn(&T) -> u64, unreachable: &mut Vec<T>) {

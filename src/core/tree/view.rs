@@ -68,11 +68,6 @@ impl TreeView {
         self.root.nodes.find_keyed(self.reader.mem(), path, key).map(|location| self.node(location.handle))
     }
 
-    /// Returns the secret key of the path index.
-    pub(crate) fn hash_seed(&self) -> u64 {
-        self.root.nodes.seed()
-    }
-
     /// Returns the membership in ZooKeeper's format. `None` for a standalone server, or if the membership comes only from the
     /// configuration.
     pub fn members(&self) -> Option<&str> {

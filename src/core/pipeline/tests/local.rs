@@ -50,7 +50,7 @@ fn an_ephemeral_create_upgrades_the_session_in_order() {
 }
 
 #[test]
-fn a_multi_that_its_shard_has_validated_upgrades_the_session() {
+fn a_multi_upgrades_the_session() {
     let mut server = server(true);
     let (one, session) = server.connect(1, 0, [0; 16]);
     let ops = MultiOps::encode_ops(&[create_as("/e", CreateMode::Ephemeral)]);

@@ -1,4 +1,4 @@
-//! Tests of the lookups and drafts that a shard sends to the sequencer. In all scenario tests, shard 1 sends them and shard 0 does not.
+//! Tests of the lookups that a shard performs for the sequencer. In all scenario tests, shard 1 performs them and shard 0 does not.
 
 use super::*;
 use falconer_wire::extension::ExtensionRequest;
@@ -60,7 +60,7 @@ fn a_lookup_is_used_if_only_other_nodes_have_changed() {
     let mut server = SoloServer::new();
     let (other, client) = (server.session(0), server.session(1));
     ["/a", "/b"].iter().for_each(|path| assert_eq!(server.err(client, &create(path)), Code::OK));
-    let ops = MultiOps::encode_ops(&[create_as("/a/n-", CreateMode::PersistentSequential), set("/a/x", 0), set("/b", -1)]);
+    let ops = MultiOps::encode_ops(&[create_as("/a/n-", CreateMode::PersistentSequential), set("/a/x", 0)]);
     let multi = Request::Multi(MultiOps::from_encoded(&ops).unwrap());
     for (request, lookups) in [(set("/a", 0), 1), (create("/a/x"), 2), (multi, 3), (set("/b", -1), 0), (set("/zookeeper", 0), 0)] {
         server.send(other, 1, &set("/b", -1));
@@ -70,22 +70,4 @@ fn a_lookup_is_used_if_only_other_nodes_have_changed() {
         assert_eq!(server.err(client, &request), Code::OK);
         assert_eq!(marks::take_hits().get("write validated against a shard's lookup").copied().unwrap_or(0), lookups, "{request:?}");
     }
-}
-
-#[test]
-#[cfg_attr(not(debug_assertions), ignore = "marks are counted only in debug builds")]
-fn a_draft_is_adopted_unless_an_earlier_write_has_changed_its_nodes() {
-    let mut server = SoloServer::new();
-    let client = server.session(1);
-    ["/a", "/b", "/c"].iter().for_each(|path| assert_eq!(server.err(client, &create(path)), Code::OK));
-    marks::take_hits();
-    for (xid, prefix) in (1..).zip(["/a/n-", "/b/n-", "/a/n-"]) {
-        let ops =
-            MultiOps::encode_ops(&[Request::Check { path: "/c".into(), version: 0 }, create_as(prefix, CreateMode::EphemeralSequential)]);
-        server.send(client, xid, &Request::Multi(MultiOps::from_encoded(&ops).unwrap()));
-    }
-    server.settle();
-    assert_eq!(marks::take_hits().get("multi validated by its shard"), Some(&2));
-    let view = server.pipeline.tree().view();
-    assert_eq!(view.ephemerals(view.sessions().next().unwrap().0), ["/a/n-0000000000", "/a/n-0000000001", "/b/n-0000000000"]);
 }

@@ -41,7 +41,7 @@ fn hard_quotas_reject_writes_and_soft_quotas_do_not() {
 }
 
 #[test]
-fn a_multi_that_its_shard_has_validated_cannot_exceed_a_quota() {
+fn a_multi_cannot_exceed_a_quota() {
     let mut server = SoloServer::new();
     let one = server.session(1);
     limit(&mut server, one, "count=-1,bytes=-1,countHardLimit=2");

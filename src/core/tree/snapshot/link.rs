@@ -11,8 +11,7 @@ use crate::tree::heap::HeapHandle;
 use crate::tree::nodes::{BUSY_PARENT_CHANGES, NodeExtra, ROOT};
 use crate::tree::ordered::HeapBTree;
 use crate::tree::owner::NodeOwner;
-use crate::tree::path::{self, HashedPath};
-use crate::tree::session::OwnedEphemeral;
+use crate::tree::path::HashedPath;
 use falconer_wire::zxid::Zxid;
 
 const NOT_CONNECTED: &str = "nodes are not connected to the root";
@@ -155,7 +154,7 @@ fn order_bottom_up(state: &TreeState, families: &[Family]) -> LoadResult<Vec<u32
 
 fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()> {
     state.digest_with(|sum| sum.wrapping_add(summary.digest));
-    std::sync::Arc::make_mut(&mut state.long_data).extend(summary.long_data);
+    state.long_data.extend(summary.long_data);
     let (heap, root) = state.parts();
     root.data_bytes += summary.bytes;
     let mut names = summary.names.split(|byte| *byte == b'/');
@@ -181,8 +180,8 @@ fn register(state: &mut TreeState, handle: HeapHandle, path: &str) -> LoadResult
             return Err("an ephemeral node has children");
         }
         let (heap, root) = state.parts();
-        root.sessions.get(heap.mem(), id).ok_or("the session of an ephemeral node is missing")?;
-        root.sessions.own(heap, OwnedEphemeral { session: id, number, weight: path::weight(path) });
+        let session = root.sessions.get(heap.mem(), id).ok_or("the session of an ephemeral node is missing")?;
+        root.sessions.own(heap, id, session, number, path);
         root.ephemeral_count += 1;
     }
     state.view.quotas.node_created(path);

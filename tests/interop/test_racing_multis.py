@@ -1,4 +1,4 @@
-"""Writes that are validated and applied in parallel have the results of zxid order."""
+"""Racing multis have the results of zxid order when they pass through the shards' lookups and the apply stage."""
 
 import re
 
@@ -9,7 +9,7 @@ from test_tuning import BASE, STAGES, close, connect, run_ns
 pytestmark = pytest.mark.falconer_only("ZooKeeper has no such setting")
 
 # The window makes the batches of a slow client large enough.
-PARALLEL = BASE | STAGES | {"tuning.apply_threads": 3, "tuning.commit_window_us": 2000}
+STAGED = BASE | STAGES | {"tuning.commit_window_us": 2000}
 TABLES = [f"/table-{number}" for number in range(40)]
 ENTRIES = 30
 
@@ -40,13 +40,13 @@ def stats(server):
 
 
 def test_racing_multis_survive_a_kill(make_server):
-    server = make_server(PARALLEL).start()
+    server = make_server(STAGED).start()
     clients = [connect(server.hosts) for _ in range(3)]
     for table in TABLES:
         clients[0].create(table)
-    idle_ns, versions = run_ns(server, "apply-1"), 0
-    while versions < 5 or run_ns(server, "apply-1") == idle_ns:
-        assert versions < 50, "no batch was applied in parallel"
+    idle_ns, versions = run_ns(server, "apply"), 0
+    while versions < 5 or run_ns(server, "apply") == idle_ns:
+        assert versions < 50, "no batch reached the apply stage"
         race(clients, [versions])
         versions += 1
     before = stats(server)
@@ -54,12 +54,11 @@ def test_racing_multis_survive_a_kill(make_server):
     server.kill()
     for client in clients:
         close(client)
-    # The log is replayed on one thread.
     assert stats(server.start()) == before
 
 
 def test_an_ensemble_agrees_after_losing_its_leader():
-    ensemble = servers.Ensemble(3, PARALLEL | {"initLimit": 10, "syncLimit": 5})
+    ensemble = servers.Ensemble(3, STAGED | {"initLimit": 10, "syncLimit": 5})
     try:
         leader = ensemble.start().leader()
         clients = {server: connect(server.hosts) for server in ensemble.servers}
@@ -79,3 +78,8 @@ def test_an_ensemble_agrees_after_losing_its_leader():
             assert not re.search("inconsistent|digest", server.log())
     finally:
         ensemble.remove()
+
+
+def test_apply_threads_is_accepted_without_effect(make_server):
+    server = make_server(BASE | {"tuning.apply_threads": 3}).start()
+    assert re.search("tuning.apply_threads.* has no effect", server.log())
