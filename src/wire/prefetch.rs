@@ -1,4 +1,4 @@
-//! CPU cache hints. They never fault, whatever the address, and do nothing on other architectures than x86-64 and AArch64.
+//! CPU cache hints. They never fault, whatever the address, and do nothing under Miri or on other architectures than x86-64 and AArch64.
 
 /// Size of a cache line.
 pub const LINE_BYTES: usize = 64;
@@ -6,18 +6,18 @@ pub const LINE_BYTES: usize = 64;
 /// Starts loading the cache line at `address`.
 #[inline(always)]
 pub fn line(address: *const u8) {
-    #[cfg(target_arch = "x86_64")]
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch is a hint and never faults.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(address.cast());
     }
-    #[cfg(target_arch = "aarch64")]
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
     // SAFETY: as above.
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    #[cfg(any(miri, not(any(target_arch = "x86_64", target_arch = "aarch64"))))]
     let _ = address;
 }
 
@@ -26,17 +26,17 @@ pub fn line(address: *const u8) {
 #[inline(always)]
 pub fn line_for_write(address: *const u8) {
     // The intrinsic emits `prefetchw` only with a target feature that is not stable.
-    #[cfg(target_arch = "x86_64")]
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch is a hint and never faults. Processors without this instruction execute it as a no-op.
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
-    #[cfg(target_arch = "aarch64")]
+    #[cfg(all(target_arch = "aarch64", not(miri)))]
     // SAFETY: as above.
     unsafe {
         std::arch::asm!("prfm pstl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    #[cfg(any(miri, not(any(target_arch = "x86_64", target_arch = "aarch64"))))]
     let _ = address;
 }
 

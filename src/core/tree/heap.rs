@@ -4,18 +4,24 @@
 //! freed once every [`HeapReader`] that can reach it has been dropped.
 //!
 //! ```text
-//! object   header: creating version << 10 | words with the header (0: large)   payload
-//! large    header   address   words      the payload is a separate allocation (always so from 4 KiB)
-//! free     EMPTY    next free slot in its chunk
+//! chunk    slots of one size   descriptor: that size << 10 (LARGE for slots of large objects, 0 if the chunk is unassigned)
+//! object   header: creating version << 10 | words with the header   payload
+//! large    header: creating version << 10 | LARGE   address   words      the payload is a separate allocation (always so from 4 KiB)
+//! free     EMPTY   next free slot in its chunk
 //! ```
-//! All `unsafe` code of the tree is in this module. Its soundness rests on three rules; the first two are checked on every access:
+//! All `unsafe` code of the tree is in this module. Its rules:
 //! 1. Only objects of the version being built are written. [`Heap::words_mut`] panics otherwise.
 //! 2. A retired object is freed immediately only if no published version contains it.
-//! 3. A retired object is unreachable from the version being built. The tree must guarantee this. A stale handle finds an empty payload,
-//!    its old object or a different one.
+//! 3. A retired object is unreachable from the version being built. The tree must guarantee this.
+//!
+//! A handle that breaks rule 3 may point anywhere, because chunks are released and change their slot size. Every build panics if a handle
+//! is outside the heap or at a free header, and follows an address only if a slot for large objects holds it. A wrong handle therefore
+//! never reaches memory outside the heap. Debug builds also panic unless each handle is at the start of a slot that is in use.
 
 mod chunks;
 mod memory;
+#[cfg(all(test, not(feature = "loom")))]
+mod tests;
 
 pub use memory::{PrefaultTask, set_huge_pages, set_prefaulter};
 
@@ -25,6 +31,7 @@ use falconer_wire::prefetch;
 use memory::{HeapRegion, LargeObject};
 use std::marker::PhantomData;
 use std::ops::Range;
+use std::ptr::slice_from_raw_parts_mut;
 use std::sync::Arc;
 
 /// Objects of one size class share 64 KiB chunks.
@@ -38,8 +45,13 @@ pub(super) const PAGE_WORDS: usize = 32;
 const LARGE_WORDS: usize = 3;
 /// Number of header bits that hold the object's length.
 const LEN_BITS: u32 = 10;
-/// Header of a free slot: an object without a payload.
-const EMPTY: u64 = 1;
+const LEN_MASK: u64 = (1 << LEN_BITS) - 1;
+/// Header of a free slot. Memory that is unused or released reads the same.
+const EMPTY: u64 = 0;
+/// In place of a length: the slot points to a large object.
+const LARGE: usize = 1;
+/// Offset of a chunk's descriptor. Its slots end here.
+const DESCRIPTOR: usize = CHUNK_WORDS - 1;
 /// Number of chunks made accessible at a time.
 const STEP_CHUNKS: usize = 64;
 /// Maximum number of objects freed per published version, in addition to as many as that version retired.
@@ -83,7 +95,7 @@ impl HeapHandle {
 /// Read access to the heap for the lifetime of a borrow.
 #[derive(Clone, Copy)]
 pub(super) struct HeapRef<'a> {
-    base: *const u64,
+    base: *mut u64,
     life: PhantomData<&'a [u64]>,
 }
 
@@ -91,19 +103,9 @@ impl<'a> HeapRef<'a> {
     /// Returns the object's payload.
     #[inline]
     pub(super) fn words(self, handle: HeapHandle) -> &'a [u64] {
-        // SAFETY: the handle comes from this heap, so it points to a header that gives the payload's length. The object is not written
-        // during this borrow: it belongs either to a published version that is held, or to the version being built, whose `Heap` is
-        // borrowed.
-        unsafe {
-            let at = self.base.add(handle.0 as usize);
-            match (*at & ((1 << LEN_BITS) - 1)) as usize {
-                0 => {
-                    std::hint::cold_path();
-                    std::slice::from_raw_parts(*at.add(1) as *const u64, *at.add(2) as usize)
-                }
-                len => std::slice::from_raw_parts(at.add(1), len - 1),
-            }
-        }
+        // SAFETY: the object is not written during this borrow: it belongs either to a published version that is held, or to the version
+        // being built, whose `Heap` is borrowed.
+        unsafe { &*self.payload(handle) }
     }
 
     /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read the header, which is often in another
@@ -111,8 +113,47 @@ impl<'a> HeapRef<'a> {
     #[inline(always)]
     pub(super) fn page(self, handle: HeapHandle) -> &'a [u64; PAGE_WORDS] {
         debug_assert_eq!(self.words(handle).len() + 1, stride(PAGE_WORDS + 1));
-        // SAFETY: as in `words`. By rule 3 the handle still refers to the page that it was allocated for.
-        unsafe { &*self.base.add(handle.0 as usize + 1).cast() }
+        // SAFETY: `at` guarantees that the words are accessible. As in `words`, they are not written.
+        unsafe { &*self.at(handle).add(1).cast() }
+    }
+
+    /// Returns the address of the object's header. Panics unless that and the [`LEN_MASK`] words after it are accessible.
+    #[inline(always)]
+    fn at(self, handle: HeapHandle) -> *mut u64 {
+        // SAFETY: `base` is that of a region, which outlives this borrow.
+        if handle.0 >= unsafe { HeapRegion::handle_limit(self.base) } {
+            invalid_handle(handle);
+        }
+        self.base.wrapping_add(handle.0 as usize)
+    }
+
+    /// Returns the accessible words that make up the object's payload. Shared and mutable borrows both derive from this pointer.
+    #[inline(always)]
+    fn payload(self, handle: HeapHandle) -> *mut [u64] {
+        match (self.header(handle) & LEN_MASK) as usize {
+            len @ 2.. => {
+                debug_assert!(self.starts_slot(handle, len), "invalid heap handle {handle:?}");
+                slice_from_raw_parts_mut(self.at(handle).wrapping_add(1), len - 1)
+            }
+            _ => self.large_payload(handle),
+        }
+    }
+
+    #[cold]
+    fn large_payload(self, handle: HeapHandle) -> *mut [u64] {
+        if self.header(handle) & LEN_MASK != LARGE as u64 || !self.starts_slot(handle, LARGE) {
+            invalid_handle(handle);
+        }
+        // SAFETY: this is a slot for large objects and is not free, so it holds what `Heap::add_large` stored.
+        let large = unsafe { LargeObject::read(self.at(handle)) };
+        slice_from_raw_parts_mut(large.at, large.words)
+    }
+
+    /// Returns whether the handle is at the start of a slot whose objects have the length `len` in their header.
+    fn starts_slot(self, handle: HeapHandle, len: usize) -> bool {
+        let (offset, stride) = (handle.0 as usize % CHUNK_WORDS, if len == LARGE { LARGE_WORDS } else { len });
+        let descriptor = self.header(HeapHandle(handle.0 | DESCRIPTOR as u64));
+        descriptor == (len as u64) << LEN_BITS && offset.is_multiple_of(stride) && offset + stride <= DESCRIPTOR
     }
 
     /// Returns the version that created the object.
@@ -123,8 +164,8 @@ impl<'a> HeapRef<'a> {
 
     #[inline]
     fn header(self, handle: HeapHandle) -> u64 {
-        // SAFETY: the handle points to a header, which is not written during the object's lifetime.
-        unsafe { *self.base.add(handle.0 as usize) }
+        // SAFETY: the word is accessible. Headers and descriptors are not written during the lifetime of their objects.
+        unsafe { *self.at(handle) }
     }
 
     /// Prefetches the object's first `lines` cache lines.
@@ -156,6 +197,12 @@ impl<'a> HeapRef<'a> {
     }
 }
 
+#[cold]
+#[inline(never)]
+fn invalid_handle(handle: HeapHandle) -> ! {
+    panic!("invalid heap handle {handle:?}")
+}
+
 /// Reinterprets words as bytes in memory order.
 #[inline]
 pub(super) fn bytes(words: &[u64]) -> &[u8] {
@@ -173,7 +220,7 @@ pub(super) fn bytes_mut(words: &mut [u64]) -> &mut [u8] {
 /// Read access to one version from any thread. The version's objects live at least as long as the reader.
 #[derive(Clone)]
 pub(super) struct HeapReader {
-    base: *const u64,
+    base: *mut u64,
     /// Keeps the version's objects and the mapping alive.
     _version: VersionRef<Arc<HeapRegion>>,
 }
@@ -267,30 +314,32 @@ impl Heap {
         self.chunks.resident_bytes()
     }
 
+    /// Returns the address of a slot that the allocator has provided.
     fn at(&self, handle: HeapHandle) -> *mut u64 {
-        // SAFETY: handles come from this heap and lie within its mapping.
-        unsafe { self.region.base.add(handle.0 as usize) }
+        self.region.base.wrapping_add(handle.0 as usize)
     }
 
     /// Returns the payload of an object that belongs to the version being built. Panics for any other object.
     #[inline]
     pub(super) fn words_mut(&mut self, handle: HeapHandle) -> &mut [u64] {
+        // SAFETY: the access is exclusive, because no published version reaches the object and the `Heap` is mutably borrowed.
+        unsafe { &mut *self.new_payload(handle) }
+    }
+
+    #[inline(always)]
+    fn new_payload(&self, handle: HeapHandle) -> *mut [u64] {
         assert!(self.is_new(handle), "a published object is immutable");
-        // SAFETY: as in `HeapRef::words`. The access is exclusive because no published version reaches the object and the `Heap` is mutably
-        // borrowed.
-        unsafe {
-            let words = HeapRef { base: self.region.base, life: PhantomData }.words(handle);
-            std::slice::from_raw_parts_mut(words.as_ptr().cast_mut(), words.len())
-        }
+        self.mem().payload(handle)
     }
 
     /// Borrows two distinct objects, one for reading and one for writing.
     #[inline(always)]
     pub(super) fn pair(&mut self, from: HeapHandle, to: HeapHandle) -> (&[u64], &mut [u64]) {
-        assert!(from != to, "the objects must be distinct");
-        let from: *const [u64] = self.mem().words(from);
-        // SAFETY: distinct objects do not overlap, and both borrows are tied to that of the `Heap`.
-        (unsafe { &*from }, self.words_mut(to))
+        let (from, to) = (self.mem().payload(from), self.new_payload(to));
+        let precedes = |first: *mut [u64], second: *mut [u64]| first.addr() + 8 * first.len() <= second.addr();
+        assert!(precedes(from, to) | precedes(to, from), "the objects must be distinct");
+        // SAFETY: as in `words_mut`. The objects do not overlap, and both borrows are tied to that of the `Heap`.
+        unsafe { (&*from, &mut *to) }
     }
 
     /// Allocates an object of at least `words` with arbitrary contents.
@@ -320,7 +369,7 @@ impl Heap {
             None => self.chunks.take(stride, false),
         };
         // SAFETY: the slot is `stride` words long and unreachable from any version.
-        unsafe { *self.at(handle) = self.building << LEN_BITS | (stride as u64 & ((1 << LEN_BITS) - 1)) };
+        unsafe { *self.at(handle) = self.building << LEN_BITS | stride as u64 };
         handle
     }
 
@@ -352,9 +401,8 @@ impl Heap {
         let at = self.at(handle);
         // SAFETY: the slot is three words long and unreachable from any version.
         unsafe {
-            *at = self.building << LEN_BITS;
-            *at.add(1) = large.at as u64;
-            *at.add(2) = large.words as u64;
+            *at = self.building << LEN_BITS | LARGE as u64;
+            large.write(at);
         }
         handle
     }
@@ -374,15 +422,16 @@ impl Heap {
     /// Kept out of line so that [`Heap::make_mut`] is small enough to inline.
     #[inline(never)]
     fn copy(&mut self, handle: HeapHandle) -> HeapHandle {
-        let len = self.mem().words(handle).len();
+        let from = self.mem().payload(handle);
+        let len = from.len();
         if len >= SMALL_WORDS {
             std::hint::cold_path();
             return self.splice(handle, 8 * len, 0..0, 0, len);
         }
-        let (from, new) = (self.mem().words(handle).as_ptr(), self.alloc_slot(len + 1));
+        let new = self.alloc_slot(len + 1);
         self.retire_published(handle, len);
         // SAFETY: both payloads have `len` words. The new slot is unreachable, and the old one is not freed before the next version.
-        unsafe { self.at(new).add(1).copy_from_nonoverlapping(from, len) };
+        unsafe { self.at(new).add(1).copy_from(from.cast(), len) };
         new
     }
 
@@ -407,11 +456,10 @@ impl Heap {
     #[inline(always)]
     pub(super) fn page_mut(&mut self, handle: HeapHandle) -> &mut [u64; PAGE_WORDS] {
         let header = self.building << LEN_BITS | stride(PAGE_WORDS + 1) as u64;
+        assert!(self.mem().header(handle) == header, "a published object is immutable");
+        debug_assert!(self.mem().starts_slot(handle, stride(PAGE_WORDS + 1)), "invalid heap handle {handle:?}");
         // SAFETY: the header shows that the object is a page of the version being built. See `words_mut`.
-        unsafe {
-            assert!(*self.at(handle) == header, "a published object is immutable");
-            &mut *self.at(handle).add(1).cast()
-        }
+        unsafe { &mut *self.at(handle).add(1).cast() }
     }
 
     /// Retires an object that the version being built no longer reaches.
@@ -428,6 +476,7 @@ impl Heap {
 
     #[inline(never)]
     fn discard(&mut self, handle: HeapHandle) {
+        debug_assert!(!self.mem().words(handle).is_empty(), "the handle is valid");
         if self.keep_for_reuse(handle).is_none() {
             self.chunks.free(handle);
         }
@@ -505,7 +554,7 @@ impl Heap {
 }
 
 #[cfg(all(test, feature = "loom"))]
-mod tests {
+mod loom_tests {
     use super::*;
     use loom::cell::UnsafeCell;
 

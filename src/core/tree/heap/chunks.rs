@@ -1,7 +1,9 @@
 //! The allocator of a heap. It divides the region into chunks, each with slots of one size.
 
 use super::memory::{HeapRegion, LargeObject, shadow};
-use super::{CHUNK_BITS, CHUNK_WORDS, EMPTY, HeapHandle, LARGE_WORDS, LINE_WORDS, SMALL_WORDS, STEP_CHUNKS};
+use super::{
+    CHUNK_BITS, CHUNK_WORDS, DESCRIPTOR, EMPTY, HeapHandle, LARGE, LARGE_WORDS, LEN_BITS, LEN_MASK, LINE_WORDS, SMALL_WORDS, STEP_CHUNKS,
+};
 use falconer_wire::prefetch;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -55,7 +57,8 @@ pub(super) struct ChunkAllocator {
 
 impl ChunkAllocator {
     pub(super) fn new(region: Arc<HeapRegion>) -> ChunkAllocator {
-        // Handle 0 is the null handle, so chunk 0 is never used.
+        region.open(0);
+        // Chunk 0 holds no objects, because handle 0 is the null handle.
         let none = HeapChunk { stride: 0, used: 1, fresh: 0, free: NO_SLOT, listed: false, closed: false, large: false };
         let (available, spare, released) = (vec![Vec::new(); SMALL_WORDS + 1], VecDeque::new(), Vec::new());
         ChunkAllocator { region, chunks: vec![none], available, spare, released, used_words: 0, freed_words: 0, awaits_idle: false }
@@ -114,6 +117,7 @@ impl ChunkAllocator {
                     shadow::show(self.region.base.wrapping_add(handle.0 as usize), stride);
                     // SAFETY: the slot is free, so its second word is the offset of the next free slot.
                     chunk.free = unsafe { *self.region.base.add(handle.0 as usize + 1) } as u16;
+                    assert!(chunk.free == NO_SLOT || chunk.free < chunk.fresh, "the heap's free list is corrupt");
                     chunk.used += 1;
                     if chunk.free != NO_SLOT {
                         let next = HeapHandle((start + chunk.free as usize) as u64);
@@ -121,7 +125,7 @@ impl ChunkAllocator {
                     }
                     return handle;
                 }
-                if chunk.fresh as usize + stride <= CHUNK_WORDS {
+                if chunk.fresh as usize + stride <= DESCRIPTOR {
                     let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
@@ -141,22 +145,37 @@ impl ChunkAllocator {
         let has_memory = !self.spare.is_empty();
         let at = self.spare.pop_back().or_else(|| self.released.pop()).unwrap_or(self.chunks.len() as u32);
         if at as usize == self.chunks.len() {
-            if self.chunks.len() == 1 || self.chunks.len().is_multiple_of(STEP_CHUNKS) {
-                self.region.open(self.chunks.len() / STEP_CHUNKS * STEP_CHUNKS);
-                if self.chunks.len() >= PREFAULT_FROM_CHUNKS {
-                    self.region.prefault(self.chunks.len() + STEP_CHUNKS);
+            // The last accessible chunk is beyond the limit for handles.
+            let next = self.chunks.len() + 1;
+            if next.is_multiple_of(STEP_CHUNKS) {
+                self.region.open(next);
+                if next >= PREFAULT_FROM_CHUNKS {
+                    self.region.prefault(next + STEP_CHUNKS);
                 }
             }
             self.chunks.push(chunk);
         } else {
             self.chunks[at as usize] = chunk;
-            shadow::show(self.at(HeapHandle(u64::from(at) << CHUNK_BITS)), CHUNK_WORDS);
+            let start = self.at(HeapHandle(u64::from(at) << CHUNK_BITS));
+            shadow::show(start, CHUNK_WORDS);
+            // Old contents must not pass for the header of a slot that has not been used yet.
+            if has_memory && (large || cfg!(debug_assertions)) {
+                // SAFETY: the chunk is accessible and holds no objects.
+                unsafe { start.write_bytes(0, CHUNK_WORDS) };
+            }
         }
         // A large tree will fill the chunk, and one system call is cheaper than a fault per page.
         if !has_memory && at as usize >= STEP_CHUNKS {
             self.advise(at, libc::MADV_POPULATE_WRITE);
         }
+        self.describe(at, if large { LARGE } else { stride });
         self.available[if large { 0 } else { stride }].push(at);
+    }
+
+    /// Writes the descriptor of an empty chunk. `len` is the length in the headers of its objects, or 0.
+    fn describe(&mut self, at: u32, len: usize) {
+        // SAFETY: the chunk is accessible, and no thread reads its descriptor while it holds no objects.
+        unsafe { *self.at(HeapHandle(u64::from(at) << CHUNK_BITS)).add(DESCRIPTOR) = (len as u64) << LEN_BITS };
     }
 
     #[inline(never)]
@@ -164,9 +183,14 @@ impl ChunkAllocator {
         let at = handle.0 as usize >> CHUNK_BITS;
         let (place, chunk) = (self.at(handle), &mut self.chunks[at]);
         let stride = chunk.stride as usize;
+        let offset = handle.0 as usize % CHUNK_WORDS;
+        assert!(at > 0 && chunk.used > 0 && offset + stride <= chunk.fresh as usize, "invalid heap handle {handle:?}");
         if chunk.large {
-            // SAFETY: the slot of a large object holds the address and length that `add_large` stored.
-            let large = unsafe { LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize } };
+            // SAFETY: the slot is accessible. Unless it is free, it holds what `Heap::add_large` stored.
+            let large = unsafe {
+                assert!(offset.is_multiple_of(LARGE_WORDS) && *place & LEN_MASK == LARGE as u64, "invalid heap handle {handle:?}");
+                LargeObject::read(place)
+            };
             self.used_words -= large.words;
             large.free();
         }
@@ -181,7 +205,7 @@ impl ChunkAllocator {
                 (2..stride).for_each(|i| *place.add(i) = 0xdddd_dddd_dddd_dddd);
             }
         }
-        chunk.free = (handle.0 as usize & (CHUNK_WORDS - 1)) as u16;
+        chunk.free = offset as u16;
         shadow::hide(place, stride);
         let list = if chunk.large { 0 } else { stride };
         // Keep the chunk that is allocated from next even if empty, or alternating creates and deletes would rebuild it each time.
@@ -203,6 +227,7 @@ impl ChunkAllocator {
     fn recycle_chunk(&mut self, at: u32) {
         let chunk = &mut self.chunks[at as usize];
         (chunk.stride, chunk.listed, chunk.closed) = (0, false, false);
+        self.describe(at, 0);
         self.spare.push_back(at);
     }
 
@@ -260,7 +285,7 @@ impl Drop for ChunkAllocator {
                 // SAFETY: the slot has been used, so it holds a large object unless its header marks it as free.
                 unsafe {
                     if *place != EMPTY {
-                        orphans.push(LargeObject { at: *place.add(1) as *mut u64, words: *place.add(2) as usize });
+                        orphans.push(LargeObject::read(place));
                     }
                 }
             }

@@ -2,14 +2,14 @@
 
 use super::{CHUNK_WORDS, HeapHandle, STEP_CHUNKS};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 
 /// Where heaps are placed if address space is limited: from 32 to 64 TiB, between the areas that mimalloc and the kernel use.
 const UNRESERVED_ADDRESSES: std::ops::Range<usize> = 1 << 45..1 << 46;
 
-/// The address range of one heap. Pages are allocated on first use.
+/// The address range of one heap. Pages are allocated on first use. Its first word is the [limit for handles](HeapRegion::handle_limit).
 pub(super) struct HeapRegion {
     pub base: *mut u64,
     words: usize,
@@ -54,12 +54,15 @@ pub(super) struct LargeObject {
 unsafe impl Send for LargeObject {}
 // SAFETY: the value owns the mapping and only its owner unmaps it.
 unsafe impl Send for HeapRegion {}
-// SAFETY: only the `Heap` and its forks write through `base`, each to objects that no other thread can reach.
+// SAFETY: only the `Heap` writes through `base`, to objects that no other thread can reach.
 unsafe impl Sync for HeapRegion {}
 
 impl HeapRegion {
     /// Reserves address space of twice the physical memory, to allow for fragmentation. Unused addresses cost nothing.
     pub(super) fn reserve() -> HeapRegion {
+        if cfg!(miri) {
+            return HeapRegion::allocated();
+        }
         let mut limit = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
         // SAFETY: the kernel writes one rlimit. On failure the initial values remain.
         unsafe { libc::getrlimit(libc::RLIMIT_AS, &raw mut limit) };
@@ -92,10 +95,35 @@ impl HeapRegion {
         HeapRegion { base, words, mapped_words: AtomicUsize::new(first_words), orphans: Mutex::default() }
     }
 
-    /// Makes the chunks from `first` on accessible.
+    /// Miri cannot run the system calls, so there a heap is one small allocation.
+    fn allocated() -> HeapRegion {
+        let words = 4 * STEP_CHUNKS * CHUNK_WORDS;
+        let base = Box::into_raw(vec![0u64; words].into_boxed_slice()).cast();
+        HeapRegion { base, words, mapped_words: AtomicUsize::new(words), orphans: Mutex::default() }
+    }
+
+    /// Returns an exclusive upper bound for handles. A whole accessible chunk follows it.
+    ///
+    /// # Safety
+    /// `base` must be that of a live region whose first step is open.
+    #[inline(always)]
+    pub(super) unsafe fn handle_limit(base: *mut u64) -> u64 {
+        // SAFETY: the word is accessible and aligned. It looks like a free header, so no object contains it.
+        unsafe { AtomicU64::from_ptr(base) }.load(Ordering::Relaxed)
+    }
+
+    /// Makes the step that starts at chunk `first` accessible. All earlier steps must be.
     pub(super) fn open(&self, first: usize) {
+        assert!((first + STEP_CHUNKS) * CHUNK_WORDS <= self.words, "the tree is larger than the machine's memory");
+        if !cfg!(miri) {
+            self.map_step(first);
+        }
+        // SAFETY: as in `handle_limit`.
+        unsafe { AtomicU64::from_ptr(self.base) }.fetch_max(((first + STEP_CHUNKS - 1) * CHUNK_WORDS) as u64, Ordering::Relaxed);
+    }
+
+    fn map_step(&self, first: usize) {
         let words = STEP_CHUNKS * CHUNK_WORDS;
-        assert!((first * CHUNK_WORDS + words) <= self.words, "the tree is larger than the machine's memory");
         if first * CHUNK_WORDS == self.mapped_words.load(Ordering::Relaxed) {
             let is_mapped = map_at(self.base.wrapping_add(first * CHUNK_WORDS), words);
             assert!(is_mapped, "cannot allocate memory for the tree: {}", std::io::Error::last_os_error());
@@ -112,13 +140,19 @@ impl HeapRegion {
         shadow::show(self.base.wrapping_add(first * CHUNK_WORDS), words);
     }
 
-    /// Populates or releases the memory of one accessible chunk. Errors are ignored because the chunk stays usable.
+    /// Populates or releases the memory of one accessible chunk. A released chunk reads as zeros.
     ///
     /// # Safety
     /// With `MADV_DONTNEED`, the chunk must hold no objects.
     pub(super) unsafe fn advise(&self, chunk: usize, advice: i32) {
+        let start = self.base.wrapping_add(chunk * CHUNK_WORDS);
         // SAFETY: the range is in this mapping. Populating changes no contents, and the caller vouches for releasing.
-        unsafe { libc::madvise(self.base.add(chunk * CHUNK_WORDS).cast(), CHUNK_WORDS * 8, advice) };
+        let is_done = !cfg!(miri) && unsafe { libc::madvise(start.cast(), CHUNK_WORDS * 8, advice) } == 0;
+        if !is_done && advice == libc::MADV_DONTNEED {
+            shadow::show(start, CHUNK_WORDS);
+            // SAFETY: as above. Locked memory cannot be released, but the allocator relies on zeros.
+            unsafe { start.write_bytes(0, CHUNK_WORDS) };
+        }
     }
 
     /// Has the pages of the step that starts at chunk `first` allocated on another thread, if the host has provided one.
@@ -176,8 +210,14 @@ impl Drop for HeapRegion {
         for large in self.orphans.get_mut().expect("no panic under this lock").drain(..) {
             large.free();
         }
-        // SAFETY: this value owns the mapping, and every reader held an `Arc` of it.
-        unsafe { libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8) };
+        // SAFETY: this value owns the memory, and every reader held an `Arc` of it.
+        unsafe {
+            if cfg!(miri) {
+                drop(Box::from_raw(std::ptr::slice_from_raw_parts_mut(self.base, self.words)));
+            } else {
+                libc::munmap(self.base.cast(), *self.mapped_words.get_mut() * 8);
+            }
+        }
     }
 }
 
@@ -202,6 +242,26 @@ impl LargeObject {
             at.add(end).write_bytes(0, 8 * words - end);
         }
         LargeObject { at: at.cast(), words }
+    }
+
+    /// Stores the address and the length after the header at `slot`.
+    ///
+    /// # Safety
+    /// `slot` must be a slot for large objects that no other thread can reach.
+    pub(super) unsafe fn write(self, slot: *mut u64) {
+        // SAFETY: the slot has three words. Storing a pointer, not its address, keeps its provenance.
+        unsafe {
+            slot.add(1).cast::<*mut u64>().write(self.at);
+            slot.add(2).write(self.words as u64);
+        }
+    }
+
+    /// # Safety
+    /// `slot` must hold what [`LargeObject::write`] stored.
+    #[inline]
+    pub(super) unsafe fn read(slot: *const u64) -> LargeObject {
+        // SAFETY: by the caller's promise.
+        unsafe { LargeObject { at: slot.add(1).cast::<*mut u64>().read(), words: slot.add(2).read() as usize } }
     }
 
     pub(super) fn free(self) {
