@@ -133,7 +133,7 @@ struct GssFunctions {
     accept_sec_context: AcceptContext,
     init_sec_context: InitContext,
     wrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, c_int, u32, *const GssBuffer, *mut c_int, *mut GssBuffer) -> u32,
-    unwrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, *const GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32,
+    unwrap: unsafe extern "C" fn(GssMinorStatus, GssHandle, *mut GssBuffer, *mut GssBuffer, *mut c_int, *mut u32) -> u32,
     release_buffer: unsafe extern "C" fn(GssMinorStatus, *mut GssBuffer) -> u32,
     release_name: GssReleaseFn,
     release_cred: GssReleaseFn,
@@ -322,9 +322,11 @@ impl GssContext {
 
     fn unwrap(&mut self, token: &[u8]) -> Result<Vec<u8>, String> {
         let (mut minor, mut text) = (0, GssBuffer::NONE);
-        // SAFETY: as above.
-        let status =
-            unsafe { (self.functions.unwrap)(&mut minor, self.handle, &GssBuffer::of(token), &raw mut text, null_mut(), null_mut()) };
+        // MIT Kerberos rotates the token in place.
+        let mut copy = token.to_vec();
+        let mut token = GssBuffer { len: copy.len(), bytes: copy.as_mut_ptr().cast() };
+        // SAFETY: as above, and the token may be written.
+        let status = unsafe { (self.functions.unwrap)(&mut minor, self.handle, &raw mut token, &raw mut text, null_mut(), null_mut()) };
         let text = self.functions.take(text);
         self.functions.check(status, minor).map(|()| text)
     }

@@ -18,7 +18,7 @@ unsafe impl Sync for AlignedBuf {}
 impl AlignedBuf {
     /// Allocates at least `bytes`, rounded up to one or more whole blocks.
     pub fn with_capacity(bytes: usize) -> AlignedBuf {
-        let len = bytes.max(1).next_multiple_of(BLOCK_BYTES);
+        let len = bytes.max(1).checked_next_multiple_of(BLOCK_BYTES).expect("a buffer is smaller than the address space");
         let layout = Self::layout(len);
         // SAFETY: the layout has a non-zero size.
         let raw = unsafe { alloc_zeroed(layout) };

@@ -86,10 +86,10 @@ impl RingMemory {
     /// Copies `bytes` to offset `at`.
     ///
     /// # Safety
-    /// The range must be in bounds, and no other thread may access it during the call.
+    /// No other thread may access the range during the call.
     #[cfg(not(feature = "loom"))]
     unsafe fn write(&self, at: usize, bytes: &[u8]) {
-        debug_assert!(at + bytes.len() <= self.0.len() * 8);
+        assert!(at + bytes.len() <= self.0.len() * 8);
         let base = UnsafeCell::raw_get(self.0.as_ptr()).cast::<u8>();
         // SAFETY: the range is inside the allocation that `base` was derived from; exclusive by the caller's promise.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), base.add(at), bytes.len()) }
@@ -98,10 +98,10 @@ impl RingMemory {
     /// Calls `f` with the `len` bytes at offset `at`.
     ///
     /// # Safety
-    /// The range must be in bounds, and no other thread may write it during the call.
+    /// No other thread may write the range during the call.
     #[cfg(not(feature = "loom"))]
     unsafe fn with<R>(&self, at: usize, len: usize, f: impl FnOnce(&[u8]) -> R) -> R {
-        debug_assert!(at + len <= self.0.len() * 8);
+        assert!(at + len <= self.0.len() * 8);
         let base = UnsafeCell::raw_get(self.0.as_ptr()).cast::<u8>();
         // SAFETY: inside the allocation and initialised; not written meanwhile by the caller's promise.
         f(unsafe { std::slice::from_raw_parts(base.add(at), len) })

@@ -53,7 +53,7 @@ impl ProvidedBuffers {
             ran_out: false,
         };
         // SAFETY: the entries live until the ring is gone: `Uring` drops its io_uring first, and leaks them if in doubt.
-        unsafe { uring.submitter().register_buf_ring_with_flags(provided.entries.addr().get() as u64, count, group, 0) }?;
+        unsafe { uring.submitter().register_buf_ring_with_flags(provided.entries.expose_provenance().get() as u64, count, group, 0) }?;
         provided.offer(OFFERED_MIN);
         provided.publish();
         Ok(provided)
@@ -80,22 +80,27 @@ impl ProvidedBuffers {
         ReceivedBuffer { buffer, len }
     }
 
+    /// Returns the received bytes. Panics if they lie outside the pool, because they come from another one.
+    fn range(&self, data: &ReceivedBuffer) -> *mut [u8] {
+        assert!(data.buffer < self.count && data.len <= self.buffer_bytes, "the buffer belongs to another ring");
+        let start = self.data.as_ptr().wrapping_add(usize::from(data.buffer) * self.buffer_bytes as usize);
+        std::ptr::slice_from_raw_parts_mut(start, data.len as usize)
+    }
+
     pub(super) fn bytes(&self, data: &ReceivedBuffer) -> &[u8] {
-        let start = usize::from(data.buffer) * self.buffer_bytes as usize;
-        // SAFETY: the range is inside `data`; the kernel is done with this buffer and does not get it back until `ReceivedBuffer` is consumed.
-        unsafe { std::slice::from_raw_parts(self.data.as_ptr().add(start), data.len as usize) }
+        // SAFETY: the kernel is done with this buffer. It gets it back through `recycle`, which needs the pool mutably.
+        unsafe { &*self.range(data) }
     }
 
     /// Returns the bytes mutably, for in-place decryption.
     pub(super) fn bytes_mut(&mut self, data: &mut ReceivedBuffer) -> &mut [u8] {
-        let start = usize::from(data.buffer) * self.buffer_bytes as usize;
-        // SAFETY: as above, and there is one `ReceivedBuffer` for each buffer, which is borrowed as long as the bytes are.
-        unsafe { std::slice::from_raw_parts_mut(self.data.as_ptr().add(start), data.len as usize) }
+        // SAFETY: as above, and the pool is borrowed mutably for as long as the bytes are.
+        unsafe { &mut *self.range(data) }
     }
 
     /// Queues the buffer for the kernel; `publish` hands over all that are queued.
     pub(super) fn recycle(&mut self, data: ReceivedBuffer) {
-        let address = self.data.addr().get() + usize::from(data.buffer) * self.buffer_bytes as usize;
+        let address = self.range(&data).expose_provenance();
         let at = usize::from(self.tail & (self.count - 1));
         // SAFETY: this entry is in the ring's memory and beyond the published tail, so the kernel does not read it. The ring's tail
         // occupies the last two bytes of the first entry, which these three stores do not touch.

@@ -37,6 +37,7 @@ pub(super) struct VectoredOps {
     short: Vec<usize>,
 }
 
+/// For bytes that the kernel only reads.
 pub(super) fn vector(bytes: &[u8]) -> libc::iovec {
     libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() }
 }
@@ -99,7 +100,7 @@ impl Uring {
     }
 
     pub fn link_receive(&mut self, socket: RawFd, token: SocketToken, mut room: ReceiveBuffers) {
-        let vectors = room.parts_mut().map(|part| vector(part));
+        let vectors = room.parts_mut().map(|part| libc::iovec { iov_base: part.as_mut_ptr().cast(), iov_len: part.len() });
         let index = self.vectored.receives.insert(Box::new(VectoredReceive { token, room, vectors }));
         let vectors = &self.vectored.receives[index].vectors;
         // The room and the vectors are kept in a box until the completion; the room's memory does not move with it.
