@@ -352,6 +352,9 @@ pub struct FillOptions {
     /// Bytes of data per node.
     #[arg(long, short, default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=8 << 20))]
     pub size: u32,
+    /// Create the tree of a large ClickHouse site: tables of 2,000 parts and blocks, with long paths and 46 bytes of data on average.
+    #[arg(long, conflicts_with = "size")]
+    pub clickhouse: bool,
     /// Number of connections.
     #[arg(long, short, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub connections: u32,

@@ -298,9 +298,10 @@ fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report,
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
     let measured = plan::fill(options, &mut RunObserver { display: &mut live, interrupted })?;
     live.end();
+    let shape = if options.clickhouse { "ClickHouse tables".into() } else { format!("{} B", options.size) };
     let title = format!(
-        "fill on {}: {} nodes of {} B, {} connections x {} outstanding",
-        options.target.servers[0], options.nodes, options.size, options.connections, options.outstanding
+        "fill on {}: {} nodes of {shape}, {} connections x {} outstanding",
+        options.target.servers[0], options.nodes, options.connections, options.outstanding
     );
     Ok(Report::new("fill", title, header, &measured, MemoryUnit::Nodes(options.nodes)))
 }

@@ -17,8 +17,8 @@ use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
 use crate::worker::WorkerSettings;
 use crate::workload::{
-    Discovery, DiscoveryShared, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock, Mix, MixPlan, Queue,
-    Registry, Storm, TablePaths, Workload,
+    BLOCK_BYTES, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock,
+    Mix, MixPlan, Queue, Registry, Storm, TablePaths, Workload,
 };
 use falconer_client::Password;
 use falconer_host::process::raise_open_files;
@@ -453,12 +453,19 @@ impl RunPlan<'_> {
 pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMeasurements, PlanError> {
     let directories = Directories::Even(FILL_PER_DIR);
     let names = NodePaths { root: options.target.root.clone(), directories, names: SizeDistribution::Fixed(0) };
-    let directories: Vec<String> = paths(0..options.nodes.div_ceil(FILL_PER_DIR), |out, number| names.dir(out, number)).collect();
-    prepare(&options.target, &directories)?;
+    let mut parents = Vec::new();
+    if options.clickhouse {
+        parents.push(format!("{}/tables", names.root));
+        (0..options.nodes.div_ceil(FILLED_LEAVES)).for_each(|table| parents.extend(TablePaths::new(&names.root, table).filled_parents()));
+    } else {
+        parents.extend(paths(0..options.nodes.div_ceil(FILL_PER_DIR), |out, number| names.dir(out, number)));
+    }
+    prepare(&options.target, &parents)?;
     let worker = |part| {
         let settings = worker_settings(&options.target, (part, options.threads), options.connections, options.outstanding);
         let keys = partition(options.nodes, part, options.threads);
-        (settings, Fill::new(names.clone(), SizeDistribution::Fixed(options.size), keys, 0..0, 0))
+        let fill = |size| Fill::new(names.clone(), SizeDistribution::Fixed(size), keys, 0..0, 0);
+        (settings, if options.clickhouse { fill(BLOCK_BYTES).in_tables() } else { fill(options.size) })
     };
     let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: options.target.limit };
     let monitor = ProcessMonitor { servers: options.target.server_pids.clone(), ..ProcessMonitor::default() };

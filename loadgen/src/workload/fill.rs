@@ -1,5 +1,6 @@
 //! Prefills the tree, creating each node once: first a range of keys, then each connection's initial nodes.
 
+use super::table::{FILLED_LEAVES, TablePaths};
 use super::{ConnectionHandle, Ledger, Workload};
 use crate::acl::EncodedAcl;
 use crate::content::{Content, NodePaths, SizeDistribution};
@@ -29,6 +30,8 @@ pub struct Fill {
     numbers: Range<u32>,
     /// Index of the next per-connection node, counted across all connections.
     next_own: u64,
+    /// Set if the keys are leaves of ClickHouse tables: the table of the last one, and its number.
+    table: Option<(u32, TablePaths)>,
     path: String,
     data: Vec<u8>,
 }
@@ -37,12 +40,17 @@ impl Fill {
     pub fn new(paths: NodePaths, sizes: SizeDistribution, keys: Range<u32>, numbers: Range<u32>, population: u32) -> Fill {
         let content = Content::new(sizes);
         let access = EncodedAcl::new(&[]).expect("open to all");
-        Fill { paths, content, access, keys, population, numbers, next_own: 0, path: String::new(), data: Vec::new() }
+        Fill { paths, content, access, keys, population, numbers, next_own: 0, table: None, path: String::new(), data: Vec::new() }
     }
 
     /// Uses `access` instead of the open ACL.
     pub fn with_access(self, access: EncodedAcl) -> Fill {
         Fill { access, ..self }
+    }
+
+    /// Creates the keys as leaves of ClickHouse tables.
+    pub fn in_tables(self) -> Fill {
+        Fill { table: Some((0, TablePaths::new(&self.paths.root, 0))), ..self }
     }
 
     fn next(&mut self) -> Option<FillNode> {
@@ -57,11 +65,20 @@ impl Fill {
         Some(FillNode::Own { number: self.numbers.start + number as u32, sequence: sequence as u32 })
     }
 
-    fn write_path(&mut self, node: FillNode) {
-        match node {
-            FillNode::Key(key) => self.paths.key(&mut self.path, key),
-            FillNode::Own { number, sequence } => self.paths.own(&mut self.path, number, sequence),
+    /// Returns whether the node has data.
+    fn write_path(&mut self, node: FillNode) -> bool {
+        let mut has_data = true;
+        match (node, &mut self.table) {
+            (FillNode::Key(key), Some((number, table))) => {
+                if std::mem::replace(number, key / FILLED_LEAVES) != *number {
+                    *table = TablePaths::new(&self.paths.root, *number);
+                }
+                (self.path, has_data) = table.filled_leaf(key % FILLED_LEAVES);
+            }
+            (FillNode::Key(key), None) => self.paths.key(&mut self.path, key),
+            (FillNode::Own { number, sequence }, _) => self.paths.own(&mut self.path, number, sequence),
         }
+        has_data
     }
 }
 
@@ -70,7 +87,7 @@ impl Workload for Fill {
 
     fn issue(&mut self, handle: &mut ConnectionHandle<'_, FillNode>, timing: OpTiming) -> bool {
         let Some(node) = self.next() else { return false };
-        self.write_path(node);
+        let has_data = self.write_path(node);
         let key = match node {
             FillNode::Key(key) => key,
             FillNode::Own { number, sequence } => number ^ sequence,
@@ -78,7 +95,7 @@ impl Workload for Fill {
         self.content.write(key, 0, &mut self.data);
         let create = CreateRequest {
             path: self.path.as_str().into(),
-            data: Some(&self.data),
+            data: Some(if has_data { &self.data } else { &[] }),
             acl: self.access.list(),
             mode: CreateMode::Persistent,
         };
@@ -120,5 +137,16 @@ mod tests {
         let all: Vec<FillNode> = std::iter::from_fn(|| fill.next()).collect();
         let own = |number, sequence| FillNode::Own { number, sequence };
         assert_eq!(all, [FillNode::Key(5), FillNode::Key(6), own(2, 0), own(2, 1), own(3, 0), own(3, 1)]);
+    }
+
+    #[test]
+    fn the_leaves_of_tables_are_distinct_and_three_of_seven_are_empty() {
+        let paths = NodePaths { root: "/r".into(), directories: Directories::Even(10), names: SizeDistribution::Fixed(0) };
+        let mut fill = Fill::new(paths, SizeDistribution::Fixed(3), 0..0, 0..0, 0).in_tables();
+        let leaf = |key| (fill.write_path(FillNode::Key(key)), fill.path.clone());
+        let leaves: std::collections::BTreeSet<_> = (0..2 * FILLED_LEAVES).map(leaf).collect();
+        assert_eq!((leaves.len(), leaves.iter().filter(|(has_data, _)| !has_data).count()), (4000, 1716));
+        let parents: Vec<String> = (0..2).flat_map(|table| Vec::from_iter(TablePaths::new("/r", table).filled_parents())).collect();
+        assert!(leaves.iter().all(|(_, path)| parents.iter().any(|parent| parent == path.rsplit_once('/').unwrap().0)));
     }
 }

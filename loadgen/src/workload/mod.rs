@@ -34,7 +34,7 @@ pub use mix::{Mix, MixPlan};
 pub use queue::Queue;
 pub use registry::Registry;
 pub use storm::Storm;
-pub use table::TablePaths;
+pub use table::{BLOCK_BYTES, FILLED_LEAVES, TablePaths};
 
 use crate::meter::Meter;
 use crate::operation::{OpTiming, Reply, Session};

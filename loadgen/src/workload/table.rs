@@ -5,6 +5,11 @@ use crate::content::XorShiftRng;
 /// The number of inserts whose nodes a table keeps.
 pub const KEPT: u32 = 200;
 const PARTITION: &str = "202612";
+/// The leaves of each table that `fill` creates, and the replica that has their parts.
+pub const FILLED_LEAVES: u32 = 2000;
+const FILLED_REPLICA: &str = "chi-main-0-0";
+/// The size of a block's data, which gives the average of 46 bytes per node that a production Keeper has.
+pub const BLOCK_BYTES: u32 = 81;
 
 /// The paths below one table.
 pub struct TablePaths {
@@ -33,6 +38,17 @@ impl TablePaths {
             ["log".into(), "blocks".into(), "block_numbers".into(), format!("block_numbers/{PARTITION}")].into_iter().chain(replicas);
         let above = [self.top.trim_end_matches("/01").to_string(), self.top.clone()];
         above.into_iter().chain(below.map(|name| self.node(&name))).chain((0..KEPT).flat_map(|insert| self.kept_nodes(insert)))
+    }
+
+    /// Returns the parents of the leaves that `fill` creates, topmost first.
+    pub fn filled_parents(&self) -> impl Iterator<Item = String> {
+        let below = ["blocks".into(), "replicas".into(), format!("replicas/{FILLED_REPLICA}"), format!("replicas/{FILLED_REPLICA}/parts")];
+        [self.top.trim_end_matches("/01").to_string(), self.top.clone()].into_iter().chain(below.map(|name: String| self.node(&name)))
+    }
+
+    /// Returns the path of a leaf that `fill` creates, and whether it has data. Three of seven are empty parts, and the others blocks.
+    pub fn filled_leaf(&self, leaf: u32) -> (String, bool) {
+        if leaf % 7 < 3 { (self.part(FILLED_REPLICA, leaf), false) } else { (self.block(leaf), true) }
     }
 
     /// Returns the nodes that a completed insert leaves.
