@@ -219,8 +219,11 @@ mod tests {
 
     #[test]
     fn every_module_filter_of_a_release_is_accepted() {
-        let releases =
-            [include_str!("../../tests/releases/0.1.0/log-modules.txt"), include_str!("../../tests/releases/0.2.0/log-modules.txt")];
+        let releases = [
+            include_str!("../../tests/releases/0.1.0/log-modules.txt"),
+            include_str!("../../tests/releases/0.2.0/log-modules.txt"),
+            include_str!("../../tests/releases/0.3.0/log-modules.txt"),
+        ];
         for module in releases.into_iter().flat_map(str::lines) {
             assert!(filter(&format!("{module}=debug")).is_ok(), "{module}");
         }

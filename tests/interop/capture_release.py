@@ -19,6 +19,7 @@ import servers
 import wire
 from release import falconer, succeed
 from sessions import end, kazoo_client
+from test_change_feed import Consumer, last_zxid
 
 # Commands and spellings that the help does not list.
 HIDDEN_COMMANDS = "config reconfig deleteall rmr getAcl setAcl getEphemerals getAllChildrenNumber".split()
@@ -204,6 +205,20 @@ def capture_data(staging):
         ensemble.remove()
 
 
+def capture_feed(staging):
+    """Stores a directory with change files. Returns a position in them, and the changes that follow it."""
+    server = servers.Server(settings={**release.SETTINGS, "maxSessionTimeout": 600_000, "snapCount": 150})
+    try:
+        consumer = Consumer(server.start().port, "/").reach()
+        start, holders = consumer.position, populate(server)
+        consumer.reach(last_zxid(holders[0]))
+        assert server.terminate()[0] == 0
+        copy_data(server, staging / "feed")
+        return {"start": start, "end": consumer.position.zxid, "groups": release.feed_groups(consumer)}
+    finally:
+        server.remove()
+
+
 def write_json(path, sections):
     """One entry per line."""
     entries = {
@@ -219,7 +234,7 @@ def main(version, settings_page):
     write_json(target / "interface.json", interface | {name: capture_facts(observe) for name, observe in release.OBSERVERS.items()})
     with tempfile.TemporaryDirectory() as directory:
         staging = Path(directory)
-        (staging / "expected.json").write_text(json.dumps(capture_data(staging)))
+        (staging / "expected.json").write_text(json.dumps(capture_data(staging) | {"feed": capture_feed(staging)}))
         subprocess.run(["tar", "-cJSf", target / "data.tar.xz", "--owner=0", "--group=0", "-C", staging, "."], check=True)
 
 

@@ -327,3 +327,8 @@ def tree(server):
         for path, (data, stat, acl) in everything.picture(server).items()
         if not path.startswith(EXPIRING)
     }
+
+
+def feed_groups(consumer):
+    """A checksum of each transaction that a feed consumer has received, by zxid."""
+    return [[group.position.zxid, hashlib.sha256(repr(group).encode()).hexdigest()[:16]] for group in consumer.groups]

@@ -8,14 +8,16 @@ import pytest
 import release
 import servers
 import wire
+from test_change_feed import POSITION, Consumer, metric
 
 pytestmark = [pytest.mark.falconer_only("compares with Falconer's own releases"), pytest.mark.time_limit(180)]
 
 SETTINGS = {**release.SETTINGS, "znode.container.checkIntervalMs": 200}
 QUOTA_EXCEEDED = -125
+VERSIONS = sorted(path for path in release.RELEASES.iterdir() if path.is_dir())
 
 
-@pytest.fixture(params=sorted(path for path in release.RELEASES.iterdir() if path.is_dir()), ids=lambda path: path.name)
+@pytest.fixture(params=VERSIONS, ids=lambda path: path.name)
 def fixtures(request):
     return request.param
 
@@ -134,6 +136,15 @@ def test_a_dump_is_loaded(data, make_server):
         return "/here-" in path or "/lock-" in path
 
     assert persistent(release.tree(server)) == persistent(expected(data, "standalone")["tree"])
+
+
+@pytest.mark.parametrize("fixtures", [path for path in VERSIONS if path.name not in ("0.1.0", "0.2.0")], ids=lambda path: path.name)
+def test_a_feed_resumes_from_the_change_files(data, make_server):
+    feed = expected(data, "feed")
+    server = make_server({**release.SETTINGS, "maxSessionTimeout": 600_000}, data_dir=data / "feed").start()
+    consumer = Consumer(server.port, "/", POSITION, feed["start"]).reach(feed["end"])
+    assert release.feed_groups(consumer)[: len(feed["groups"])] == feed["groups"]
+    assert metric(server, "feed_rebuilds") == 0
 
 
 def test_an_ensemble_opens_its_directories(data):
