@@ -553,9 +553,3 @@ mod in_survey {
 
 // A field cannot have an alias, so it keeps its name.
 const _: fn(u16) -> falconer::zab::message::Message<'static> = |heir| falconer::zab::message::Message::StepDown { heir };
-
-// Release 0.2.0 lacked these two, so `.ci/api` does not check them.
-#[allow(deprecated)]
-const _: () = {
-    let _ = (falconer::pipeline::deadlines::Holder::Nobody, falconer::runtime::ring::Uring::give_back);
-};

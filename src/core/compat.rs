@@ -31,7 +31,7 @@ macro_rules! renamed {
     ($($owner:ident::$old:ident($($argument:ident: $kind:ty),*) $(-> $result:ty)? => $new:ident;)*) => {$(
         impl $owner {
             #[doc(hidden)]
-            #[deprecated(note = "renamed; compat.rs in this crate lists the new names")]
+            #[deprecated = concat!("renamed to `", stringify!($new), "`")]
             pub fn $old($($argument: $kind),*) $(-> $result)? {
                 Self::$new($($argument),*)
             }

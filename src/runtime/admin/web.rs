@@ -226,7 +226,6 @@ impl Page {
     }
 
     /// Returns true if the route resets stats or sets the trace mask.
-    #[doc(hidden)]
     pub fn resets_stats(&self) -> bool {
         matches!(self, Page::Command { command, .. } if command.right == Right::Reset)
     }
