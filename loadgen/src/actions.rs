@@ -19,6 +19,8 @@ const NOISE_DEVIATIONS: f64 = 4.0;
 pub struct Action {
     pub at: Duration,
     pub command: String,
+    /// The service under load in a comparison.
+    pub side: Option<String>,
 }
 
 /// The outcome of a scheduled command.
@@ -52,6 +54,7 @@ impl<'a> ActionSchedule<'a> {
             let action = self.waiting.remove(0);
             let mut command = Command::new("sh");
             command.args(["-c", &action.command]).stdin(Stdio::null()).stdout(std::io::stderr());
+            command.envs(action.side.iter().map(|side| ("FALCONER_SIDE", side)));
             let child = command.spawn();
             if let Err(error) = &child {
                 crate::output::warn(format_args!("--at {:?}: cannot start the command: {error}", action.at));
@@ -63,6 +66,9 @@ impl<'a> ActionSchedule<'a> {
 
     /// Returns the commands that were started, with the exit status of those that have ended.
     pub fn finish(self) -> Vec<ActionResult> {
+        for action in &self.waiting {
+            crate::output::warn(format_args!("--at {:?}: the run ended before the command was due", action.at));
+        }
         let finish = |(mut done, child): (ActionResult, Option<Child>)| {
             done.exit = child.and_then(|mut child| child.try_wait().ok().flatten()).and_then(|status| status.code());
             done
@@ -125,7 +131,11 @@ mod tests {
 
     #[test]
     fn commands_start_when_they_are_due() {
-        let list = [Action { at: Duration::from_secs(2), command: "exit 3".into() }, Action { at: Duration::ZERO, command: "true".into() }];
+        let list = [(2, "exit $FALCONER_SIDE"), (0, "true")].map(|(seconds, command)| Action {
+            at: Duration::from_secs(seconds),
+            command: command.into(),
+            side: Some("3".into()),
+        });
         let mut actions = ActionSchedule::new(&list);
         actions.start_due(Duration::from_secs(1));
         assert_eq!((actions.waiting.len(), actions.started.len()), (1, 1));

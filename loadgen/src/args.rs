@@ -11,7 +11,7 @@ use crate::security::Security;
 use crate::server::Server;
 use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, WorkloadSpec};
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use falconer_client::SaslLogin;
 use falconer_client::blocking::tls_options::TlsOptions;
 use falconer_host::duration::parse_duration;
@@ -29,9 +29,11 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the command line and loads the TLS files.
+    /// Parses the command line, warns of flags without an effect, and loads the TLS files.
     pub fn read() -> Result<Arguments, String> {
-        let mut arguments = Arguments::parse();
+        let matches = Arguments::command().get_matches();
+        let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        crate::unused_flags::warnings(&Arguments::command(), &matches).iter().for_each(crate::output::warn);
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
             Some(Command::List { .. } | Command::Man { .. } | Command::Merge { .. } | Command::Tune(_) | Command::Scale(_)) => {
@@ -118,6 +120,9 @@ pub struct CompareArgs {
     /// Write an HTML report with each service's latency percentiles and each round's throughput.
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Print the ratios and the report of every run as one line of JSON.
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
     pub target: TargetArgs,
     #[command(flatten)]
@@ -142,6 +147,9 @@ pub struct TuneArgs {
     /// Number of rounds that compare the best candidate with the default. More rounds detect smaller gains.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..=100))]
     pub rounds: u32,
+    /// Aim to finish within this time, by testing fewer candidates.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub budget: Option<Duration>,
     #[command(flatten)]
     pub local: LocalArgs,
     #[command(flatten)]
@@ -208,7 +216,7 @@ pub struct TargetArgs {
     /// Report the CPU time and memory of this server process. Can be repeated.
     #[arg(long = "server-pid", value_name = "PID")]
     pub server_pids: Vec<u32>,
-    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated.
+    /// Report the values of this /metrics endpoint along with those of mntr. Can be repeated. Falconer's admin port is found without it.
     #[arg(long, value_name = "HOST:PORT")]
     pub metrics: Vec<Server>,
     /// Measure durable writes in this directory on the server's disk for two seconds before the run.
@@ -285,7 +293,8 @@ pub struct LoadArgs {
     /// Resume sessions after a connection loss instead of ending the run.
     #[arg(long)]
     pub reconnect: bool,
-    /// Start a shell command at this time in the measured phase and report the recovery time. Implies --reconnect.
+    /// Start a shell command at this time in the measured phase and report the recovery time. Implies --reconnect. In
+    /// `compare`, $FALCONER_SIDE names the service under load.
     #[arg(long, num_args = 2, value_names = ["TIME", "COMMAND"])]
     pub at: Vec<String>,
     /// Find the highest rate that meets conditions such as 'p99<5ms'. The search starts at --rate, or at 1000.
@@ -417,9 +426,9 @@ impl LoadArgs {
         self.rate.clone().map(|steps| Schedule { steps, arrivals: self.arrivals })
     }
 
-    /// Returns the commands scheduled with `--at`.
-    pub fn actions(&self) -> Result<Vec<Action>, String> {
-        let action = |pair: &[String]| Ok(Action { at: parse_duration(&pair[0])?, command: pair[1].clone() });
+    /// Returns the commands scheduled with `--at`, for one side of a comparison or for none.
+    pub fn actions(&self, side: Option<&str>) -> Result<Vec<Action>, String> {
+        let action = |pair: &[String]| Ok(Action { at: parse_duration(&pair[0])?, command: pair[1].clone(), side: side.map(Into::into) });
         self.at.chunks(2).map(action).collect()
     }
 }
@@ -457,7 +466,6 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        use clap::CommandFactory;
         Arguments::command().debug_assert();
     }
 
@@ -472,7 +480,7 @@ mod tests {
     #[test]
     fn the_at_option_takes_a_time_and_a_command() {
         let arguments = Arguments::try_parse_from(["x", "read", "--at", "2s", "kill -9 7", "--at", "5s", "true"]).unwrap();
-        let actions = arguments.run.load.actions().unwrap();
+        let actions = arguments.run.load.actions(None).unwrap();
         assert_eq!(actions.iter().map(|action| action.at.as_secs()).collect::<Vec<_>>(), [2, 5]);
         assert_eq!(actions[0].command, "kill -9 7");
     }

@@ -16,7 +16,7 @@ pub enum DisconnectCause {
 /// The reason a worker stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    #[error("connection {number}: {cause}")]
+    #[error("connection {number}: {cause}{}", limit_hint(*.open, .cause))]
     Connection {
         number: u32,
         /// True if its session had been established.
@@ -33,6 +33,15 @@ fn hint(error: &io::Error) -> &'static str {
         Some(EMFILE) => " (raise `ulimit -n`)",
         _ => "",
     }
+}
+
+/// A server closes a connection above its limit without a response.
+fn limit_hint(was_open: bool, cause: &DisconnectCause) -> &'static str {
+    let is_closed = match cause {
+        DisconnectCause::Socket(error) => matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe),
+        DisconnectCause::Session(error) => matches!(error, SessionError::Refused),
+    };
+    if is_closed && !was_open { " (is -c above the server's maxClientCnxns? The default is 60 connections per address)" } else { "" }
 }
 
 impl DisconnectCause {

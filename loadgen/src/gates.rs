@@ -1,6 +1,6 @@
 //! Pass/fail conditions on a report, such as `p99<5ms,errors=0,worst>0.8*mean`, and comparison with a baseline.
 //!
-//! Conditions always fail if the load generator was the bottleneck.
+//! An assertion always fails if the load generator was the bottleneck.
 
 use crate::arrivals::count;
 use crate::report::{Report, us_text};
@@ -119,9 +119,14 @@ fn parse_gate(text: &str) -> Result<Gate, String> {
 }
 
 impl Gates {
-    /// Returns a message for each failed condition.
+    /// Returns a message for each condition that does not hold.
+    pub fn unmet(&self, report: &Report) -> Vec<String> {
+        self.0.iter().filter_map(|gate| gate.failures(report)).collect()
+    }
+
+    /// Like [`Gates::unmet`], but an invalid run fails too.
     pub fn failures(&self, report: &Report) -> Vec<String> {
-        let mut failures: Vec<String> = self.0.iter().filter_map(|gate| gate.failures(report)).collect();
+        let mut failures = self.unmet(report);
         if !report.generator.invalid.is_empty() {
             failures.push("the run is invalid: the generator was the bottleneck".into());
         }

@@ -56,7 +56,7 @@ pub fn find_max(first_rate: f64, gates: &Gates, mut run: impl FnMut(f64) -> Resu
 fn test_rate(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<(Report, String), PlanError> {
     let (mut held, mut failed) = (0, 0);
     loop {
-        let report = run_until_valid(rate, run)?;
+        let report = run_until_valid(rate, gates, run)?;
         let why = failure_reasons(rate, gates, &report);
         *if why.is_empty() { &mut held } else { &mut failed } += 1;
         if failed != 1 || held == 2 || report.ended_early.is_some() {
@@ -66,15 +66,23 @@ fn test_rate(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Repor
 }
 
 /// Runs at `rate`, retrying a few times while the generator is the bottleneck.
-fn run_until_valid(rate: f64, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
+fn run_until_valid(rate: f64, gates: &Gates, run: &mut impl FnMut(f64) -> Result<Report, PlanError>) -> Result<Report, PlanError> {
     let mut report = run(rate)?;
     for _ in 0..INVALID_MAX {
-        if report.generator.invalid.is_empty() || report.ended_early.is_some() {
+        if !is_inconclusive(rate, gates, &report) || report.ended_early.is_some() {
             break;
         }
         report = run(rate)?;
     }
+    if !is_inconclusive(rate, gates, &report) {
+        report.generator.invalid.clear();
+    }
     Ok(report)
+}
+
+/// Returns whether the generator may have caused a run to fail. Its lag only adds to the latencies, so a run that passes despite it counts.
+pub fn is_inconclusive(rate: f64, gates: &Gates, report: &Report) -> bool {
+    !report.generator.invalid.is_empty() && (!gates.unmet(report).is_empty() || report.unsent > 0 || report.fell_behind(rate))
 }
 
 /// Returns the reasons the rate was not sustained; empty if it was.
@@ -140,7 +148,18 @@ mod tests {
             let mut report = server(rate);
             if runs % 3 != 0 {
                 report.generator.invalid.push("a thread ran out of time".into());
+                report.all.as_mut().unwrap().p99_us += 5000.0;
             }
+            Ok(report)
+        });
+        assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));
+    }
+
+    #[test]
+    fn a_run_that_meets_the_goal_despite_generator_lag_counts() {
+        let report = find_max(FIRST_RATE, &"p99<2ms".parse().unwrap(), |rate| {
+            let mut report = server(rate);
+            report.generator.invalid.push("the generator lagged".into());
             Ok(report)
         });
         assert!((6900.0..7500.0).contains(&report.unwrap().ops_per_s));

@@ -43,6 +43,7 @@ mod spec;
 mod stage;
 mod stats;
 mod tune;
+mod unused_flags;
 mod worker;
 mod workload;
 
@@ -186,7 +187,7 @@ fn list(workload: Option<&str>) -> ExitCode {
 fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let load = &options.load;
     let (name, spec) = spec_of(options.workload.as_deref().unwrap_or("mixed"), load)?;
-    let actions = load.actions().map_err(PlanError::Refused)?;
+    let actions = load.actions(None).map_err(PlanError::Refused)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
     let plan = RunPlan {
         target: &options.target,
@@ -197,12 +198,18 @@ fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError>
         responsive_servers: Vec::new(),
         start_at: options.start_at,
     };
+    measure(&name, plan, &mut live, interrupted)
+}
+
+/// Performs the runs that `--find-max` or `--repeat` ask for, or else one.
+fn measure(name: &str, plan: RunPlan<'_>, live: &mut ProgressDisplay, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+    let load = plan.load;
     if let Some(gates) = &load.find_max {
-        return find_max(&name, plan, gates, &mut live, interrupted);
+        return find_max(name, plan, gates, live, interrupted);
     }
     let mut reports = Vec::new();
     while (reports.len() as u32) < load.repeat && (reports.is_empty() || !interrupted.load(Ordering::Relaxed)) {
-        reports.push(run_once(&name, &plan, &mut live, interrupted)?);
+        reports.push(run_once(name, &plan, live, interrupted)?);
     }
     Ok(Report::median(reports))
 }
@@ -229,16 +236,17 @@ fn compare(options: &args::CompareArgs, interrupted: &AtomicBool) -> ExitCode {
     let runs = u64::from(options.rounds) * options.sides.len() as u64;
     match ProgressDisplay::new(true).with_bar("runs", runs, |live| compare_sides(options, live, interrupted)) {
         Ok(sides) => {
-            print(compare::text(&sides));
+            print(if options.json { compare::json(&sides) + "\n" } else { compare::text(&sides) });
             if let Some(path) = &options.html
                 && let Err(error) = std::fs::write(path, report::compare_html(&sides))
             {
                 return failed(&PlanError::Refused(format!("cannot write {}: {error}", path.display())));
             }
-            compare::generator_warning(&sides).iter().for_each(|why| print_line(format_args!("\n{why}")));
             let all = || sides.iter().flat_map(|side| &side.reports);
-            let examples = all().flat_map(|report| &report.examples);
-            examples.take(5).for_each(|example| print_line(format_args!("wrong: {example}")));
+            if !options.json {
+                compare::generator_warning(&sides).iter().for_each(|why| print_line(format_args!("\n{why}")));
+                all().flat_map(|report| &report.examples).take(5).for_each(|example| print_line(format_args!("wrong: {example}")));
+            }
             ExitCode::from(u8::from(!all().all(Report::is_clean)))
         }
         Err(error) => failed(&error),
@@ -264,19 +272,19 @@ fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interr
             let (side, reports) = (&options.sides[at], &mut sides[at]);
             let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
             let target = args::TargetArgs { servers, server_pids, ..options.target.clone() };
-            let schedule = options.load.schedule();
+            let (schedule, actions) = (options.load.schedule(), options.load.actions(Some(&side.name)).map_err(PlanError::Refused)?);
             let plan = RunPlan {
                 target: &target,
                 spec: &spec,
                 load: &options.load,
                 schedule,
-                actions: &[],
+                actions: &actions,
                 responsive_servers: Vec::new(),
                 start_at: None,
             };
             let background = options.during.iter().filter(|during| during.side == side.name);
             let background = background.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
-            let report = match run_once(&name, &plan, live, interrupted) {
+            let report = match measure(&name, plan, live, interrupted) {
                 // Report the rounds completed before the interrupt.
                 Err(error) if error.is_interruption() && round > 0 => return Ok(sides),
                 report => report?,

@@ -13,6 +13,7 @@ use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, 
 use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
 use crate::server::Server;
+use crate::server_metrics::find_metrics_page;
 use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
 use crate::worker::WorkerSettings;
@@ -415,7 +416,10 @@ impl RunPlan<'_> {
         let monitor = ProcessMonitor {
             servers: self.target.server_pids.clone(),
             mntr: self.responsive_servers.clone(),
-            pages: self.target.metrics.clone(),
+            pages: match self.target.metrics.is_empty() {
+                true => self.responsive_servers.iter().filter_map(|server| find_metrics_page(server, &self.target.security)).collect(),
+                false => self.target.metrics.clone(),
+            },
             security: self.target.security.clone(),
         };
         let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
@@ -468,7 +472,8 @@ pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMea
         (settings, if options.clickhouse { fill(BLOCK_BYTES).in_tables() } else { fill(options.size) })
     };
     let phases = Phases { warm_up: Duration::ZERO, start_at: None, until: PhaseEnd::Finished, limit: options.target.limit };
-    let monitor = ProcessMonitor { servers: options.target.server_pids.clone(), ..ProcessMonitor::default() };
+    let (servers, pages) = (options.target.server_pids.clone(), options.target.metrics.clone());
+    let monitor = ProcessMonitor { servers, pages, ..ProcessMonitor::default() };
     observer.display.with_bar("nodes", options.nodes.into(), |display| {
         let mut on_row = |row: &SecondStats| {
             display.row(row);

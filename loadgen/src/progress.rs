@@ -67,6 +67,11 @@ impl ProgressDisplay {
         self.draw(&format!("{text}\n"));
     }
 
+    /// Like [`ProgressDisplay::note`], but also without a terminal.
+    pub fn announce(&self, text: &str) {
+        if self.shown { self.note(text) } else { crate::output::warn(text) }
+    }
+
     /// Prints the stats of a completed second.
     pub fn row(&mut self, row: &SecondStats) {
         self.has_rows = true;

@@ -9,6 +9,9 @@ use crate::spec::{Recipe, WorkloadSpec};
 use std::sync::atomic::AtomicBool;
 
 pub fn environment(target: &TargetArgs, seed: u64) -> Result<RunEnvironment, PlanError> {
+    for page in target.metrics.iter().filter(|page| crate::server_metrics::from_http(page).is_empty()) {
+        crate::output::warn(format_args!("--metrics: http://{page}/metrics returns no metrics, so the report may lack them"));
+    }
     RunEnvironment::collect(&target.servers, &target.security, target.disk.as_deref(), seed).map_err(PlanError::Refused)
 }
 

@@ -3,8 +3,9 @@
 use crate::security::Security;
 use crate::server::Server;
 use falconer_client::blocking::four_letters;
+use serde_json::Value;
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,12 +30,29 @@ pub fn from_mntr(server: &Server, security: &Security) -> ServerMetrics {
 
 /// Returns the metrics of a `/metrics` endpoint, with labels as part of the names; empty if they are unavailable.
 pub fn from_http(server: &Server) -> ServerMetrics {
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
-    let response = query(server, &Security::default(), request.as_bytes()).unwrap_or_default();
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.split(' ').nth(1) == Some("200") => parse(body),
-        _ => ServerMetrics::new(),
+    parse(&http_get(server, "/metrics").unwrap_or_default())
+}
+
+fn http_get(server: &Server, path: &str) -> Option<String> {
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {server}\r\nConnection: close\r\n\r\n");
+    let response = query(server, &Security::default(), request.as_bytes())?;
+    response.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200")).map(|(_, body)| body.into())
+}
+
+/// Returns the admin port of a Falconer server that does not allow `mntr`. It is on the same host, and must prove to be the same process.
+pub fn find_metrics_page(server: &Server, security: &Security) -> Option<Server> {
+    // ZooKeeper logs an error for a command that it does not know.
+    if !from_mntr(server, security).is_empty() || !four_letters(server, security, "srvr")?.contains("falconer") {
+        return None;
     }
+    let status: Value = serde_json::from_str(&four_letters(server, security, "stts")?).ok()?;
+    let bound: SocketAddr = status["admin"]["address"].as_str()?.parse().ok()?;
+    if !bound.ip().is_unspecified() && bound.ip() != server.address.ip() {
+        return None;
+    }
+    let page = Server { address: SocketAddr::new(server.address.ip(), bound.port()), host: server.host.clone() };
+    let theirs: Value = serde_json::from_str(&http_get(&page, "/statusz")?).ok()?;
+    (theirs["instance_id"].as_str()? == status["instance_id"]).then_some(page)
 }
 
 /// Parses one name and value per line, separated by spaces or a tab. Skips values that are not finite numbers.

@@ -8,7 +8,7 @@ const FALSE_POSITIVE_RATE: f64 = 0.05;
 const MIN_EFFECT: f64 = 0.02;
 
 /// A ratio (geometric mean) and its confidence interval.
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug, serde::Serialize)]
 pub struct Ratio {
     pub middle: f64,
     pub low: f64,

@@ -16,6 +16,7 @@ use crate::run::spec_of;
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
+use std::time::Instant;
 
 /// The search keeps a change only if it raises the rate by this factor.
 const GAIN_MIN: f64 = 1.05;
@@ -23,6 +24,11 @@ const GAIN_MIN: f64 = 1.05;
 const RUN_OPS_MIN: f64 = 20.0;
 /// The relative resolution of [`knee::find_max`].
 const RESOLUTION: f64 = 1.0 / 16.0;
+/// The usual number of runs in one rating.
+const RUNS_PER_RATING: u32 = 12;
+/// `tune` gives up when more than half of at least this many runs are inconclusive, and have driven the rate far down.
+const INCONCLUSIVE_SAMPLE_MIN: u32 = 24;
+const OUT_OF_TIME: &str = "not tested within --budget";
 
 fn label(settings: &Settings) -> String {
     let pairs: Vec<String> = settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
@@ -39,14 +45,26 @@ struct Tuning {
 }
 
 impl Tuning {
-    /// `measure` returns the highest rate that settings sustain in a round, or 0 if that is far below the default's.
-    fn run(knobs: &[Knob], rounds: u32, mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>) -> Result<Tuning, PlanError> {
-        let (default, mut candidate) = (Settings::new(), Settings::new());
+    /// `measure` returns the highest rate that settings sustain in a round, or 0 if that is far below the default's. `has_time` gets the number
+    /// of ratings so far, and tells whether a number of further ones fits the budget.
+    fn run(
+        knobs: &[Knob],
+        rounds: u32,
+        has_time: impl Fn(u32, u32) -> bool,
+        mut measure: impl FnMut(&Settings, u32) -> Result<f64, PlanError>,
+    ) -> Result<Tuning, PlanError> {
+        let (default, mut candidate, mut ratings) = (Settings::new(), Settings::new(), 1);
         let mut best = measure(&default, 0)?;
         let mut trials = vec![vec![label(&default), si(best), String::new()]];
         for (key, value) in knobs.iter().flat_map(|knob| knob.values.iter().map(|value| (&knob.key, value))) {
             let mut settings = candidate.clone();
             settings.insert(key.clone(), value.clone());
+            // A candidate is of no use without its confirmation.
+            if !has_time(ratings, 1 + 2 * rounds) {
+                trials.push(vec![label(&settings), "-".into(), OUT_OF_TIME.into()]);
+                continue;
+            }
+            ratings += 1;
             trials.push(match measure(&settings, 0) {
                 Ok(rate) if rate >= best * GAIN_MIN => {
                     (best, candidate) = (rate, settings);
@@ -77,6 +95,9 @@ impl Tuning {
     }
 
     fn verdict(&self) -> String {
+        if self.trials[1..].iter().all(|trial| trial[2] == OUT_OF_TIME) {
+            return "No candidate was tested: raise --budget, or lower --rounds or -d.".into();
+        }
         let Some(Ratio { middle, low, high }) = self.ratio() else { return "Nothing beats the default beyond noise.".into() };
         let gain = format!("{middle:.2} times the default's rate (95% interval {low:.2} to {high:.2})");
         match self.winner() {
@@ -98,6 +119,10 @@ impl Tuning {
     }
 }
 
+fn generator_is_bottleneck(invalid_runs: u32, runs: u32) -> PlanError {
+    PlanError::Refused(format!("the generator was the bottleneck in {invalid_runs} of {runs} runs; raise -t or use an idle machine"))
+}
+
 /// Runs the command: prints the report and writes the profile.
 pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
     let load: &LoadArgs = &options.load;
@@ -108,10 +133,20 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     }
     let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
     options.knobs.iter().try_for_each(|knob| bench.check_key(&knob.key, &knob.values[0]))?;
+    let knobs = if options.knobs.is_empty() { Knob::defaults(bench.cpus) } else { options.knobs.clone() };
+    let (started, candidates) = (Instant::now(), knobs.iter().map(|knob| knob.values.len() as u32).sum::<u32>());
     let saturated = bench.run(&bench.start(&Settings::new())?, &workload, load, None)?;
     if saturated.ops == 0 {
         return Err(PlanError::Refused(format!("the workload {} completed no operations, so there is no rate to tune", workload.0)));
     }
+    let searches = 1 + candidates + 2 * options.rounds;
+    let expected = (started.elapsed() * RUNS_PER_RATING * searches).min(options.budget.unwrap_or(std::time::Duration::MAX));
+    live.announce(&format!(
+        "rating the default and up to {candidates} candidates, then confirming the best in {} rounds: about {} min",
+        options.rounds,
+        expected.as_secs().div_ceil(60)
+    ));
+    let has_time = |done: u32, more: u32| options.budget.is_none_or(|budget| started.elapsed() / done * (done + more) <= budget);
     let (mut runs, mut invalid_runs) = (0, 0);
     // The first rating, which is the default's. Later searches start near it, and give up far below it.
     let mut reference: Option<f64> = None;
@@ -123,17 +158,16 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
             }
             let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: load.arrivals };
             let report = bench.run(&server, &workload, load, Some(schedule))?;
-            (runs, invalid_runs) = (runs + 1, invalid_runs + u32::from(!report.generator.invalid.is_empty()));
-            Ok(report)
+            (runs, invalid_runs) = (runs + 1, invalid_runs + u32::from(knee::is_inconclusive(rate, &options.goal, &report)));
+            // Near the closed loop's rate, inconclusive runs are normal.
+            let is_hopeless = runs >= INCONCLUSIVE_SAMPLE_MIN && invalid_runs * 2 > runs && rate < saturated.ops_per_s / 4.0;
+            if is_hopeless { Err(generator_is_bottleneck(invalid_runs, runs)) } else { Ok(report) }
         };
         // Each round tests different rates. Otherwise a negligible difference could cross the same step every time.
         let offset = 1.0 + RESOLUTION * f64::from(round) / f64::from(options.rounds);
         let rate = match knee::find_max(0.7 * reference.unwrap_or(saturated.ops_per_s) * offset, &options.goal, at_rate) {
             Err(PlanError::NoRate { .. }) if reference.is_some() => 0.0,
-            Err(PlanError::NoRate { .. }) if invalid_runs * 2 > runs => {
-                let text = format!("the generator was the bottleneck in {invalid_runs} of {runs} runs; raise -t or use an idle machine");
-                return Err(PlanError::Refused(text));
-            }
+            Err(PlanError::NoRate { .. }) if invalid_runs * 2 > runs => return Err(generator_is_bottleneck(invalid_runs, runs)),
             Err(PlanError::NoRate { .. }) => {
                 return Err(PlanError::Refused(format!("the default settings meet {} at no rate; relax --goal", options.goal)));
             }
@@ -143,11 +177,9 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
         reference.get_or_insert(rate);
         Ok(rate)
     };
-    let knobs = if options.knobs.is_empty() { Knob::defaults(bench.cpus) } else { options.knobs.clone() };
-    let searches = 1 + knobs.iter().map(|knob| knob.values.len() as u64).sum::<u64>() + 2 * u64::from(options.rounds);
-    let tuning = live.with_bar("searches", searches, |live| {
-        Tuning::run(&knobs, options.rounds, |settings, round| {
-            let rate = measure(settings, round).inspect(|rate| live.note(&format!("{}: {} ops/s", label(settings), si(*rate))));
+    let tuning = live.with_bar("searches", searches.into(), |live| {
+        Tuning::run(&knobs, options.rounds, has_time, |settings, round| {
+            let rate = measure(settings, round).inspect(|rate| live.announce(&format!("{}: {} ops/s", label(settings), si(*rate))));
             live.advance(1);
             rate
         })
@@ -184,14 +216,19 @@ mod tests {
     #[test]
     fn a_real_gain_is_found_and_confirmed() {
         let mut rng = XorShiftRng::new(1);
-        let tuning = Tuning::run(&knobs(), 5, |settings, _| {
-            if settings.contains_key("threads.runtime") {
-                return Err(PlanError::ServerStart("unavailable".into()));
-            }
-            let shards = if settings.get("threads.shards") == Some(&4.into()) { 1.5 } else { 1.0 };
-            let pinning = if settings.contains_key("threads.pinning") { 0.8 } else { 1.0 };
-            Ok(1000.0 * shards * pinning * (1.0 + 0.03 * rng.unit()))
-        });
+        let tuning = Tuning::run(
+            &knobs(),
+            5,
+            |_, _| true,
+            |settings, _| {
+                if settings.contains_key("threads.runtime") {
+                    return Err(PlanError::ServerStart("unavailable".into()));
+                }
+                let shards = if settings.get("threads.shards") == Some(&4.into()) { 1.5 } else { 1.0 };
+                let pinning = if settings.contains_key("threads.pinning") { 0.8 } else { 1.0 };
+                Ok(1000.0 * shards * pinning * (1.0 + 0.03 * rng.unit()))
+            },
+        );
         let tuning = tuning.unwrap();
         assert_eq!(label(tuning.winner().unwrap()), "threads.shards = 4");
         assert!(tuning.tables().contains("unavailable"));
@@ -200,15 +237,28 @@ mod tests {
     #[test]
     fn noise_is_rarely_reported_as_a_gain() {
         let mut rng = XorShiftRng::new(1);
-        let mut tune = |_| Tuning::run(&knobs(), 5, |_, _| Ok(1000.0 + 400.0 * rng.unit())).unwrap();
+        let mut tune = |_| Tuning::run(&knobs(), 5, |_, _| true, |_, _| Ok(1000.0 + 400.0 * rng.unit())).unwrap();
         let tunings: Vec<Tuning> = (0..400).map(&mut tune).collect();
         assert!(tunings.iter().filter(|tuning| !tuning.candidate.is_empty()).count() > 200);
         assert!(tunings.iter().filter(|tuning| tuning.verdict().starts_with("Nothing beats the default")).count() >= 380);
     }
 
     #[test]
+    fn the_budget_limits_the_search_and_leaves_time_to_confirm() {
+        for (ratings_max, expected_ratings, verdict) in [(13, 13, "Best: threads.shards = 2."), (11, 1, "No candidate was tested")] {
+            let mut ratings = 0;
+            let measure = |settings: &Settings, _| {
+                ratings += 1;
+                Ok(if settings.is_empty() { 1000.0 } else { 2000.0 })
+            };
+            let tuning = Tuning::run(&knobs(), 5, |done, more| done + more <= ratings_max, measure).unwrap();
+            assert!(ratings == expected_ratings && tuning.verdict().starts_with(verdict) && tuning.tables().contains(OUT_OF_TIME));
+        }
+    }
+
+    #[test]
     fn an_incorrect_response_ends_the_search() {
         let measure = |settings: &Settings, _| if settings.is_empty() { Ok(1.0) } else { Err(PlanError::Incorrect("stale".into())) };
-        assert!(matches!(Tuning::run(&knobs(), 5, measure), Err(PlanError::Incorrect(_))));
+        assert!(matches!(Tuning::run(&knobs(), 5, |_, _| true, measure), Err(PlanError::Incorrect(_))));
     }
 }

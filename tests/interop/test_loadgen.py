@@ -125,3 +125,23 @@ def test_inserts_are_verified_on_deep_paths_beside_idle_watchers(make_server):
     tables = "/falconer-loadgen/level-00001/level-00002/level-00003/tables"
     listed = subprocess.run([servers.BINARY, "ls", tables, "--server", server.hosts], capture_output=True, text=True, check=True)
     assert len(listed.stdout.split()) == 4
+
+
+def test_compare_applies_scheduled_commands_and_the_search_to_every_side(server, tmp_path):
+    compare = ["compare", f"a={server.hosts}", f"b={server.hosts}", "--workload", "read", *SHORT, "--json"]
+    result = json.loads(loadgen(*compare, "--rounds", 2, "--at", "200ms", f"echo $FALCONER_SIDE >> {tmp_path}/sides"))
+    assert (tmp_path / "sides").read_text().split() == ["a", "b", "b", "a"]
+    assert [len(side["reports"]) for side in result["sides"]] == [2, 2] and result["ratios"][0]["measure"] == "ops/s"
+    assert "no rate met the conditions" in loadgen(*compare, "--find-max", "p99<1us", "--rate", 2, status=2)
+
+
+def test_the_metrics_are_found_without_mntr_and_a_wrong_port_is_reported(make_server):
+    server = make_server({"admin.serverPort": servers.free_port()}).start()
+    assert report(server, "write", *SHORT)["server_log"]["busy_percent"] > 0
+    text = loadgen("write", *SHORT, "--server", server.hosts, "--metrics", f"127.0.0.1:{servers.free_port()}")
+    assert "returns no metrics" in text
+
+
+def test_the_connection_limit_is_named(make_server):
+    server = make_server({"maxClientCnxns": 10}).start()
+    assert "maxClientCnxns" in loadgen("read", "-c", 30, "-k", 100, "--server", server.hosts, status=2)

@@ -38,12 +38,14 @@ impl Report {
         let (under_way, p50) = (self.under_way, us_text(all.p50_us));
         let threads = match self.request_threads().first() {
             Some(thread) => format!("the busiest server thread, {}, was at {:.0} %", self.thread_label(thread), thread.percent()),
-            None => "to check the server's threads, allow mntr or give --metrics".into(),
+            None => "to check the server's threads, give --server-pid".into(),
+        };
+        let (limit, threads) = match self.server_figures.is_empty() && self.server_log.is_none() {
+            true => ("concurrency or the disk", "to check the disk and the server's threads, allow mntr or give --metrics".into()),
+            false => ("concurrency", threads),
         };
         self.saturated().or_else(|| {
-            Some(format!(
-                "concurrency: {under_way} operations in flight at a p50 latency of {p50} (raise -c or -o for more load; {threads})"
-            ))
+            Some(format!("{limit}: {under_way} operations in flight at a p50 latency of {p50} (raise -c or -o for more load; {threads})"))
         })
     }
 
@@ -104,7 +106,7 @@ mod tests {
         };
         let says = |report: &Report, text: &str| assert!(report.limited_by().unwrap().contains(text), "{:?}", report.limited_by());
         assert_eq!(Report::default().limited_by(), None);
-        says(&run, "32 operations in flight at a p50 latency of 2.00 ms");
+        says(&run, "concurrency or the disk: 32 operations in flight at a p50 latency of 2.00 ms");
         says(&Report { offered_per_s: Some(1000.0), ..run.clone() }, "the server: 1000 operations per second were offered");
         says(&Report { offered_per_s: Some(900.0), ..run.clone() }, "kept up");
         let header = RunEnvironment { cores: 2, ..RunEnvironment::default() };

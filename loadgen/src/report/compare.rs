@@ -4,12 +4,14 @@
 use super::{Report, si, us_text};
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An interval whose ends differ by more than this factor is not worth printing.
 const INTERVAL_SPAN_MAX: f64 = 100.0;
 
 /// The reports of one side, in round order.
+#[derive(serde::Serialize)]
 pub struct SideReports {
     pub name: String,
     pub reports: Vec<Report>,
@@ -25,15 +27,21 @@ fn spread(mut values: Vec<f64>) -> Option<(f64, f64, f64)> {
 /// A compared quantity: its name, accessor and formatter.
 type Measure = (&'static str, fn(&Report) -> Option<f64>, fn(f64) -> String);
 
-const MEASURES: [Measure; 7] = [
+const MEASURES: [Measure; 8] = [
     ("ops/s", |report| Some(report.ops_per_s), si),
     ("p50", |report| report.all.as_ref().map(|all| all.p50_us), us_text),
     ("p99", |report| report.all.as_ref().map(|all| all.p99_us), us_text),
     ("p99.9", |report| report.all.as_ref().map(|all| all.p999_us), us_text),
     ("longest stall", |report| Some(report.longest_stall_ms * 1000.0), us_text),
+    ("recovery", |report| longest_recovery_s(report).map(|seconds| seconds * 1e6), us_text),
     ("server CPU us/op", |report| report.server_cpu_us_per_op, |us| format!("{us:.2}")),
     ("server RSS MB", |report| report.server_rss_after_bytes.map(|bytes| bytes as f64 / 1e6), |mb| format!("{mb:.0}")),
 ];
+
+/// Returns the longest recovery from a command of `--at`. Without a recovery, the rest of the run counts.
+fn longest_recovery_s(report: &Report) -> Option<f64> {
+    report.actions.iter().map(|action| action.recovery_s.unwrap_or(report.seconds - action.at_s)).reduce(f64::max)
+}
 
 /// Returns the ratio of `other` to `first` for each measure that both have. `compared` is the total number of ratios, for the Bonferroni
 /// correction.
@@ -138,6 +146,19 @@ pub fn text(sides: &[SideReports]) -> String {
         spread.push([vec![format!("up to {}", us_text(upper_us))], shares].concat());
     }
     format!("{}\n\n{}\n{}", verdicts(sides).join("\n"), markdown_table(&rows(sides)), markdown_table(&spread))
+}
+
+/// Formats the comparison as one line of JSON.
+pub fn json(sides: &[SideReports]) -> String {
+    let of_side = |side: &SideReports| {
+        let ratios = ratios(&sides[0], side, compared(sides)).into_iter().filter_map(|(measure, ratio)| Some((measure, ratio?)));
+        let entry = |(measure, ratio): (&str, Ratio)| {
+            let significant = ratio.is_significant();
+            json!({"side": side.name, "measure": measure, "ratio": ratio, "significant": significant})
+        };
+        ratios.map(entry).collect::<Vec<_>>()
+    };
+    json!({"verdicts": verdicts(sides), "ratios": sides[1..].iter().flat_map(of_side).collect::<Vec<_>>(), "sides": sides}).to_string()
 }
 
 #[cfg(test)]
