@@ -20,6 +20,8 @@ pub struct FullConfig {
 pub struct ExtraConfig {
     /// Has no effect.
     pub(crate) apply_threads: usize,
+    /// `data.snapshot_log_kb` is set and not 0. Only then does it limit the log of a large tree.
+    pub has_log_limit: bool,
     pub is_feed_enabled: bool,
     pub keeper: KeeperConfig,
 }
@@ -41,7 +43,7 @@ impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
         let (ready_path, metrics_path) = ("/ready".into(), "/metrics".into());
         let keeper = KeeperConfig { enabled: false, availability_zone: None, control_port: 0, ready_path, metrics_path, files: None };
-        ExtraConfig { apply_threads: 1, is_feed_enabled: true, keeper }
+        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, keeper }
     }
 }
 

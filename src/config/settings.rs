@@ -366,7 +366,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "data.snapshot_log_kb",
         "snapSizeLimitInKb",
-        "Amount of log, in KiB, that triggers the next snapshot. 0: no size trigger.",
+        "Amount of log, in KiB, after which the next snapshot starts at the latest. If it is not set, or 0, the log of a large tree grows to about the size of its snapshot.",
         (0, 1 << 40),
         |c, n| c.data.snapshot_log_kb = n,
         |c| c.data.snapshot_log_kb,

@@ -164,6 +164,7 @@ impl ConfigBuilder {
             let what = format!("{} has no effect: digest_auth.enabled is off", self.describe_key("digest_auth.super_digest"));
             self.warn(what);
         }
+        self.extra.has_log_limit = self.has_source("data.snapshot_log_kb") && self.config.data.snapshot_log_kb > 0;
         if self.extra.apply_threads > 1 {
             self.warn(format!("{} has no effect: one thread applies all writes", self.describe_key("tuning.apply_threads")));
         }

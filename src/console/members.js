@@ -16,12 +16,15 @@ export function lag(learner) {
   return learner.synced ? "in sync" : "catching up";
 }
 
+/** The obstacle of a starting server reads "loading data: 10 of 80 MiB, reading the snapshot, about 7 s left". */
+const loading = (status) => [`loading ${status.loaded_percent} %`, ...(status.obstacle ?? "").split(", ").slice(1)].join(", ");
+
 /** Returns a label with a server's state. It is red only if no server is serving clients, and grey if the state is unknown. */
 export function statePill({ id, status, error }, servers) {
   const pill = (colour, text) => h(`span.pill.${colour}`, { title: error }, text);
   const problem = servers.some((server) => server.status?.serving) ? "warning" : "outage";
   if (status?.serving) return pill(status.mode === "read-only" ? "warning" : status.mode, status.mode);
-  if (status) return status.loaded_percent === null ? pill(problem, "not serving") : pill("warning", `loading ${status.loaded_percent} %`);
+  if (status) return status.loaded_percent === null ? pill(problem, "not serving") : pill("warning", loading(status));
   const mayBeRunning = !error || error.startsWith("status unknown") || learnerOf(id, servers)?.synced;
   return mayBeRunning ? pill(UNKNOWN, UNKNOWN) : pill(problem, "not responding");
 }

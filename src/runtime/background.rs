@@ -7,8 +7,9 @@ use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{die, give_up, restart};
 use crate::os::files::FileDisk;
 use crate::os::sys;
+use crate::preload::run_on_all_cpus;
 use falconer_config::thread_names::APPLY_THREAD;
-use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane};
+use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError, LaneWorker, TaskLane, TaskResult};
 use falconer_core::shard::LongRead;
 use falconer_core::tree::TreeView;
 use std::sync::{Arc, mpsc};
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// A busy thread returns its empty pages to the system at most this often, and an idle one after this long.
 const RELEASE_EVERY: Duration = Duration::from_millis(100);
+/// A snapshot transfer that has stalled for this long gives up its memory.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Sends tasks to the lane threads, which exit when this is dropped.
 pub(crate) struct BackgroundThreads {
@@ -86,11 +89,16 @@ fn spawn(
         if apply.is_some() {
             server.threads.register(name);
         }
-        let mut worker = LaneWorker::new(disk);
-        while let Ok(first) = tasks.recv() {
+        let mut worker = LaneWorker::new(disk.clone());
+        worker.enable_fast_loads(server.load_permit.clone(), run_on_all_cpus);
+        while let Some(first) = next_task(&tasks, &mut worker) {
             let (release_at, mut next) = (Instant::now() + RELEASE_EVERY, Some(first));
             while let Some(task) = next {
-                match worker.run(task) {
+                let outcome = worker.run(task);
+                if matches!(outcome, Ok(TaskResult::Job(_) | TaskResult::SnapshotWritten(_))) {
+                    disk.measure_room();
+                }
+                match outcome {
                     Ok(result) => server.post_pipeline(PipelineMessage::Done(result)),
                     // The repair of a corrupt log, during which the server serves no clients.
                     Err(FatalDiskError::Write(shortage)) if !shortage.errno.is_failure() => give_up(&shortage),
@@ -104,4 +112,12 @@ fn spawn(
         }
     })?;
     Ok(sender)
+}
+
+/// Waits for a task. Returns `None` when the server stops.
+fn next_task(tasks: &mpsc::Receiver<BackgroundTask>, worker: &mut LaneWorker<Arc<FileDisk>>) -> Option<BackgroundTask> {
+    tasks.recv_timeout(IDLE_AFTER).ok().or_else(|| {
+        worker.on_idle();
+        tasks.recv().ok()
+    })
 }

@@ -11,6 +11,7 @@ use crate::os::listener::ConnectionRegistry;
 use crate::os::sys::Waker;
 use crate::peer::links::{PeerConnector, PeerLink};
 use crate::peer::queries::PeerQueryMessage;
+use crate::progress::LoadProgress;
 use crate::resources::ResourcePlan;
 use crate::ring::IoRing;
 use crate::thread_load::ThreadMonitor;
@@ -22,7 +23,7 @@ use falconer_core::conn_id::ConnId;
 use falconer_core::feed::{ArchiveReply, FeedHub};
 use falconer_core::integrity::IntegrityStats;
 use falconer_core::pipeline::work::TaskResult;
-use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl};
+use falconer_core::pipeline::{BackupSource, ClockReading, CoreControl, LoadPermit};
 use falconer_core::sequencer::SequencerQueueStats;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_core::shard::sampler::{RequestSample, SlowRequest};
@@ -269,6 +270,8 @@ pub(crate) struct ServerShared {
     pub outstanding: AtomicU64,
     pub credit_pool: Arc<CreditPool>,
     pub(crate) feed: Arc<FeedHub>,
+    pub(crate) progress: Arc<LoadProgress>,
+    pub(crate) load_permit: LoadPermit,
     rates: Mutex<Arc<RateLimiter>>,
     started: Instant,
     /// Set when the admin port is open.
@@ -304,6 +307,8 @@ impl ServerShared {
             outstanding: AtomicU64::new(0),
             credit_pool: Arc::default(),
             feed: Arc::default(),
+            progress: Arc::new(LoadProgress::new(count)),
+            load_permit: LoadPermit::default(),
             rates: Mutex::default(),
             started: Instant::now(),
             admin_address: OnceLock::new(),

@@ -204,7 +204,6 @@ pub(crate) fn feed_config(config: &Config, plan: &ResourcePlan) -> FeedConfig {
 /// The log may use 1/`LOG_SPACE_DIVISOR` of its file system to reach back to the second newest snapshot.
 const LOG_SPACE_DIVISOR: u64 = 8;
 
-/// ZooKeeper's log size limit caps our snapshot threshold, which follows the size of the last snapshot.
 pub(crate) fn log_config(config: &Config) -> LogConfig {
     let room_bytes = sys::room(&config.data.log_dir).map_or(0, |(_, total_bytes)| total_bytes);
     let defaults = LogConfig::default();

@@ -14,7 +14,7 @@ use crate::os::files::FileDisk;
 use crate::os::sys;
 use crate::os::sys::server_hash_seed;
 use crate::preload::{SnapshotPreload, replay_log};
-use crate::progress::LoadProgress;
+use crate::progress::LoadPhase;
 use crate::repair;
 use crate::ring::{IoBackend, IoRing, RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use falconer_config::thread_names::thread_name;
@@ -50,7 +50,6 @@ pub(crate) struct CoreThreadArgs {
     pub recovered: Arc<RecoveredLog>,
     pub config: Arc<Config>,
     pub budgets: Arc<SharedBudgets>,
-    pub progress: Arc<LoadProgress>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
     /// Applying has its own thread, which leaves the sequencer as the limit. The shards then relieve it of lookups.
     pub has_apply_stage: bool,
@@ -107,12 +106,12 @@ fn spawn_hosted(args: CoreThreadArgs, cpu: Option<usize>) -> Result<ExecutorJoin
 
 fn run(args: CoreThreadArgs) {
     let _abort = AbortOnPanic;
-    let (milestones, progress, server) = (args.milestones.clone(), args.progress.clone(), args.links.server.clone());
+    let (milestones, server) = (args.milestones.clone(), args.links.server.clone());
     match build(args) {
         // The core that failed to load the tree reports the error.
         Ok(None) => {}
         Ok(Some(core)) => {
-            progress.has_loaded(server.now().ms);
+            server.progress.has_loaded(server.now().ms);
             // The main thread receives this unless another core has already failed.
             let _ = milestones.send(LifecycleEvent::Loaded);
             core.run();
@@ -144,14 +143,14 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
     {
         tracing::warn!(%error, "cannot set the CPUs of io_uring's workers; the pipeline submits all log writes itself");
     }
-    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, progress, has_apply_stage, budgets, .. } = args;
+    let CoreThreadArgs { links, ends, first_view, preload, disk, recovered, config, has_apply_stage, budgets, .. } = args;
     let loaded = recovered.positions().iter().find(|p| p.zxid == recovered.committed);
     let position = *loaded.expect("the committed zxid is at a batch boundary");
     let tick_ms = tick_ms(&config);
     let boot = recovered.run();
     let keeper = server.extra.keeper.profile(&config);
     let pipeline = ends.map(|(ends, waiting)| -> Result<PipelineDriver, StartError> {
-        let report = |bytes| progress.set_done(bytes);
+        let report = |bytes| server.progress.set_done(bytes);
         let (hash_seed, snapshot_zxid) =
             (server_hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
         let state = match preload.and_then(|begun| begun.finish(recovered.snapshot)) {
@@ -159,6 +158,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
             None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report)
                 .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,
         };
+        server.progress.begin(LoadPhase::ReplayingLog);
         let state = replay_log(&disk, &recovered, state, &server.feed, report)?;
         check_standalone(&config, &state)?;
         let tree = AppliedTree::new(state, position);
@@ -169,7 +169,10 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
         node.set_write_rules(keeper.rules);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
-        let journal = Journal::new(&recovered, log_config(&config), seed);
+        let mut journal = Journal::new(&recovered, log_config(&config), seed);
+        if server.extra.has_log_limit {
+            journal.limit_payload_between_snapshots(config.data.snapshot_log_kb.saturating_mul(1024));
+        }
         let (alone, cores, id) = (config.ensemble.is_none(), server.cores.len(), config.server.id);
         let large_step_nodes = (core < server.shards).then_some(LARGE_STEP_NODES);
         let pipeline_config = PipelineConfig { boot, server: id, cores, alone, tick_ms, hash_seed, large_step_nodes };
@@ -180,6 +183,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         }
         pipeline.enable_integrity_checks(repair::integrity_config(&config, server.now().wall_ms), server.now().ms);
         pipeline.set_feed(server.feed.clone());
+        pipeline.set_load_permit(server.load_permit.clone());
         for core in waiting {
             // The send fails only if that core has failed, which aborts startup.
             let _ = core.send(pipeline.tree().view().clone());

@@ -8,6 +8,7 @@ use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
 use crate::os::sys::server_hash_seed;
 use crate::os::{memory, sys};
+use crate::progress::{LoadPhase, LoadProgress};
 use falconer_core::feed::FeedHub;
 use falconer_core::log::recovery::{RecoveredLog, SnapshotVerdict, named_snapshot};
 use falconer_core::log::snapshot::{self, SnapshotPointer};
@@ -16,7 +17,6 @@ use falconer_core::tree::{LogReplayer, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -42,18 +42,21 @@ pub(crate) enum SnapshotPreload {
 }
 
 impl SnapshotPreload {
-    /// Starts loading on a new thread, which adds its progress to `read_bytes`. Its verdict saves recovery from reading the file too.
-    pub(crate) fn begin(disk: Arc<FileDisk>, read_bytes: Arc<AtomicU64>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
+    /// Starts loading on a new thread, which reports its `progress`. Its verdict saves recovery from reading the file too.
+    pub(crate) fn begin(disk: Arc<FileDisk>, progress: Arc<LoadProgress>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
         let (on_verified, verified) = mpsc::channel();
         let load = move || {
             let (pointer, cluster) = named_snapshot(&*disk)?;
             if pointer.bytes >= HUGE_PAGES_FROM_BYTES {
                 memory::use_huge_pages();
             }
-            let loader = read_snapshot(&disk, pointer, cluster, &read_bytes)?;
+            progress.set_sizes(pointer.bytes, pointer.bytes);
+            progress.begin(LoadPhase::ReadingSnapshot);
+            let loader = read_snapshot(&disk, pointer, cluster, &progress)?;
+            progress.begin(LoadPhase::BuildingTree);
             // Recovery may have failed already.
             let _ = on_verified.send(pointer);
-            Some((pointer, loader.finish_with(run_on_all_cpus).ok()?))
+            Some((pointer, loader.finish_on(run_on_all_cpus).ok()?))
         };
         let loader = Builder::new().name("loader".into()).spawn(load)?;
         Ok((SnapshotPreload::Loading(loader), Box::new(move || verified.recv().ok())))
@@ -73,7 +76,7 @@ impl SnapshotPreload {
 
 /// Stores the nodes of a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular
 /// load path hits the same error and reports it.
-fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_bytes: &AtomicU64) -> Option<SnapshotLoader> {
+fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, progress: &LoadProgress) -> Option<SnapshotLoader> {
     let ((sender, chunks), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         let hand_on = |chunk: &[u8]| {
@@ -81,10 +84,12 @@ fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_
             chunk.clone_into(&mut copy);
             sender.send(copy).expect("the receiver drains every chunk");
         };
-        let progress = |bytes| {
-            read_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let mut done_bytes = 0;
+        let report = |bytes| {
+            done_bytes += bytes;
+            progress.set_done(done_bytes);
         };
-        snapshot::read(disk, &pointer.file_name(), cluster, hand_on, progress)
+        snapshot::read(disk, &pointer.file_name(), cluster, hand_on, report)
     };
     let mut loader = SnapshotLoader::with_seed(true, server_hash_seed());
     let found = std::thread::scope(|scope| {
@@ -99,7 +104,7 @@ fn read_snapshot(disk: &FileDisk, pointer: SnapshotPointer, cluster: u128, read_
     (found == pointer).then_some(loader)
 }
 
-fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
+pub(crate) fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(jobs.len());
     let jobs = Mutex::new(jobs);
     let work = || std::iter::from_fn(|| jobs.lock().expect("lock poisoned").pop()).for_each(|job| job());

@@ -33,7 +33,6 @@ use crate::os::sys;
 use crate::peer::links::{DurableClusterState, PeerAddress, PeerConnector, PeerConnectorConfig, SharedClusterState, SharedPeerCredentials};
 use crate::preload::{PreparedData, SnapshotPreload};
 use crate::probe;
-use crate::progress::LoadProgress;
 use crate::resources::{ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
@@ -50,13 +49,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io;
 use std::net::ToSocketAddrs;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-/// Interval between progress messages while loading.
-const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Interval between attempts to resolve this server's own peer address.
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// Maximum wait at shutdown for client responses and then for the log's durability marker. No acknowledged write depends on the marker.
@@ -137,13 +133,14 @@ pub fn serve_full(
     // Recovery can take minutes, during which liveness probes must be answered.
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
     let http = http::start(server.clone(), disk.clone(), certificates.http.clone(), &config)?;
-    let (loaded_bytes, mut preload) = (Arc::new(AtomicU64::new(0)), None);
+    server.progress.report_regularly()?;
+    let mut preload = None;
     let recovered = if let Some((recovered, state)) = prepared {
         preload = Some(SnapshotPreload::Loaded(Box::new(state)));
         recovered.next_run(false)
     } else {
         data_dir::recover(&disk, &config, is_new, || {
-            let (begun, verdict) = SnapshotPreload::begin(disk.clone(), loaded_bytes.clone()).ok()?;
+            let (begun, verdict) = SnapshotPreload::begin(disk.clone(), server.progress.clone()).ok()?;
             preload = Some(begun);
             Some(verdict)
         })?
@@ -157,9 +154,8 @@ pub fn serve_full(
     }
     tracing::info!("{placements}");
     log_plan(&server.plan);
-    let cores = placements.cores().len() + usize::from(learners.is_some());
-    let progress = LoadProgress::new(cores, recovered.bytes_to_load(), loaded_bytes);
-    let data = RecoveredData { disk, recovered, preload, progress, membership_file };
+    server.progress.set_sizes(recovered.snapshot.map_or(0, |snapshot| snapshot.bytes), recovered.bytes_to_load());
+    let data = RecoveredData { disk, recovered, preload, membership_file };
     let mut running =
         RunningServer::start(server, config, host, &placements, data, ServerPorts { listeners, learners, http, certificates })?;
     running.run(reload, on_serving)?;
@@ -199,12 +195,11 @@ fn random() -> Result<u128, StartError> {
     Ok(u128::from_le_bytes(bytes))
 }
 
-/// The recovered data directory and the progress of loading it.
+/// The recovered data directory.
 struct RecoveredData {
     disk: Arc<FileDisk>,
     recovered: RecoveredLog,
     preload: Option<SnapshotPreload>,
-    progress: LoadProgress,
     membership_file: Option<MembershipFile>,
 }
 
@@ -233,7 +228,6 @@ struct RunningServer {
     listeners: ClientListeners,
     backlog: u32,
     cores: Vec<CoreThread>,
-    progress: Arc<LoadProgress>,
     milestones: mpsc::Receiver<LifecycleEvent>,
     started: Instant,
 }
@@ -247,18 +241,17 @@ impl RunningServer {
         data: RecoveredData,
         ports: ServerPorts,
     ) -> Result<RunningServer, StartError> {
-        let RecoveredData { disk, recovered, mut preload, progress, membership_file } = data;
+        let RecoveredData { disk, recovered, mut preload, membership_file } = data;
         let ServerPorts { listeners, mut learners, http, certificates: Certificates { watcher, links: credentials, .. } } = ports;
         let archive = feed_archive::start(server.clone(), disk.clone())?;
         let (sender, milestones) = mpsc::channel();
         let count = server.cores.len();
-        let progress = Arc::new(progress);
         let background = BackgroundThreads::start(&disk, &server, placements.apply())?;
         let has_history = recovered.tail.zxid > Zxid::ZERO;
         let promise = recovered.promise();
         let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(state));
-        let queries = admin_server::handler::start(server.clone(), disk.clone(), progress.clone(), introduction.clone(), &config)?;
+        let queries = admin_server::handler::start(server.clone(), disk.clone(), introduction.clone(), &config)?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (submit_ends, submits): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
@@ -295,16 +288,9 @@ impl RunningServer {
             let links = ShardChannels { server: server.clone(), core, commits, responses, submits, queries, long_reads, archive, kerberos };
             if core == placements.cores().len() {
                 let listeners = learners.take().expect("the extra core exists only for learners");
-                let (config, progress, milestones) = (config.clone(), progress.clone(), sender.clone());
-                let args = zk_learners::ZkLearnerThreadArgs {
-                    ends: links,
-                    listeners,
-                    first_view,
-                    boot: recovered.run(),
-                    config,
-                    progress,
-                    milestones,
-                };
+                let (config, milestones) = (config.clone(), sender.clone());
+                let args =
+                    zk_learners::ZkLearnerThreadArgs { ends: links, listeners, first_view, boot: recovered.run(), config, milestones };
                 cores.push(CoreThread::Plain(zk_learners::spawn(args)?));
                 continue;
             }
@@ -318,7 +304,6 @@ impl RunningServer {
                 recovered: recovered.clone(),
                 config: config.clone(),
                 budgets: budgets.clone(),
-                progress: progress.clone(),
                 milestones: sender.clone(),
                 has_apply_stage: placements.apply().is_some(),
                 log_worker_cpus: if core == server.pipeline { placements.log_worker_cpus() } else { Vec::new() },
@@ -339,7 +324,6 @@ impl RunningServer {
             listeners,
             backlog,
             cores,
-            progress,
             milestones,
             started: Instant::now(),
         })
@@ -349,11 +333,7 @@ impl RunningServer {
     fn run(&mut self, reload: &dyn Fn() -> Option<Config>, on_serving: &dyn Fn()) -> Result<(), StartError> {
         let mut loading = self.server.cores.len();
         loop {
-            let patience = match loading {
-                0 if self.links.is_some() => RESOLVE_EVERY,
-                0 => Duration::MAX,
-                _ => PROGRESS_EVERY,
-            };
+            let patience = if loading == 0 && self.links.is_some() { RESOLVE_EVERY } else { Duration::MAX };
             match self.milestones.recv_timeout(patience) {
                 Ok(LifecycleEvent::Loaded) => {
                     loading -= 1;
@@ -366,8 +346,7 @@ impl RunningServer {
                 Ok(LifecycleEvent::Stopping) => return Ok(()),
                 Ok(LifecycleEvent::Reload) => reload().into_iter().for_each(|config| self.on_reloaded(config)),
                 Ok(LifecycleEvent::Settled) => unreachable!("shutdown has not been requested"),
-                Err(mpsc::RecvTimeoutError::Timeout) if loading == 0 => self.join()?,
-                Err(mpsc::RecvTimeoutError::Timeout) => logging::announce(format_args!("loading data: {}", self.progress)),
+                Err(mpsc::RecvTimeoutError::Timeout) => self.join()?,
                 Err(mpsc::RecvTimeoutError::Disconnected) => unreachable!("this thread's own sender is alive"),
             }
         }

@@ -16,6 +16,7 @@ use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::log::snapshot::SnapshotPointer;
 use falconer_core::log::{Journal, LogConfig, LogWriteBuffer, LogWriteId};
 use falconer_core::peer::{PeerAddress, Roster};
+use falconer_core::pipeline::LoadPermit;
 use falconer_core::pipeline::work::{BackgroundTask, LaneWorker, TaskLane, TaskResult};
 use falconer_core::pipeline::{
     AppliedTree, ApplyStageConfig, ClockReading, CoreControl, LoadError, PeerEvent, Pipeline, PipelineConfig, PipelineEffect,
@@ -315,6 +316,11 @@ impl SimProcess {
             tune(&mut process.pipeline, &mut process.shards, settings);
         }
         process.pipeline.set_feed(process.feed.clone());
+        if !settings.tight {
+            let permit = LoadPermit::default();
+            process.pipeline.set_load_permit(permit.clone());
+            process.thread(TaskLane::Snapshots).worker.enable_fast_loads(permit, |jobs| jobs.into_iter().rev().for_each(|job| job()));
+        }
         for (k, shard) in process.shards.iter_mut().enumerate() {
             shard.replica.set_feed(process.feed.clone());
             shard.replica.set_watch_replay(settings.has_consumers && k + 1 == settings.shards);

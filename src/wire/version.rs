@@ -23,6 +23,11 @@ pub const LINK_EXTENSIONS: u16 = 3;
 /// its `jute.maxbuffer` needs it, so other ensembles can still go back to release 0.1.0.
 pub const LARGE_TRANSACTIONS: u16 = 4;
 
+/// Advertised by releases that accept snapshot chunks before they request them. Like [`LINK_EXTENSIONS`] it concerns one link, so no
+/// ensemble adopts it. It includes all earlier versions.
+#[doc(hidden)]
+pub const SNAPSHOT_WINDOW: u16 = 5;
+
 /// Returns the newest version up to `version` that an ensemble can use.
 pub fn usable_up_to(version: u16) -> u16 {
     if version >= LARGE_TRANSACTIONS { LARGE_TRANSACTIONS } else { version.min(NEWEST) }

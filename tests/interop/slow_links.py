@@ -27,6 +27,8 @@ class Proxy:
 
     def __init__(self, target: int, speed: Speed) -> None:
         self.target, self.speed, self.port = target, speed, servers.free_port()
+        self.forwarded_bytes = 0
+        self.accepted: list[socket.socket] = []
         self.listener = small_socket()
         self.listener.bind(("127.0.0.1", self.port))
         self.listener.listen()
@@ -38,6 +40,7 @@ class Proxy:
                 threading.Thread(target=self.connect, args=(self.listener.accept()[0],), daemon=True).start()
 
     def connect(self, near: socket.socket) -> None:
+        self.accepted.append(near)
         with near, small_socket() as far, contextlib.suppress(OSError):
             far.connect(("127.0.0.1", self.target))
             back = threading.Thread(target=self.forward, args=(far, near), daemon=True)
@@ -52,12 +55,18 @@ class Proxy:
         sent_at = 0.0
         with contextlib.suppress(OSError):
             while packet := source.recv(PACKET_BYTES):
+                self.forwarded_bytes += len(packet)
                 # A short sleep that overruns does not reduce the bandwidth.
                 sent_at = max(sent_at, time.monotonic() - 0.01) + len(packet) * 8e-6 / self.speed.mbit_per_s
                 time.sleep(max(0, sent_at - time.monotonic()))
                 in_flight.put((time.monotonic() + self.speed.round_trip_ms / 2000, packet))
         in_flight.put((time.monotonic() + self.speed.round_trip_ms / 2000, b""))
         delivery.join()
+
+    def disconnect(self) -> None:
+        while self.accepted:
+            with contextlib.suppress(OSError):
+                self.accepted.pop().shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         self.listener.shutdown(socket.SHUT_RDWR)

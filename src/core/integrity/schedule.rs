@@ -36,8 +36,13 @@ impl ScrubSchedule {
 
     pub(crate) fn finish(&mut self, took_ms: u64, now_ms: u64) {
         self.is_running = false;
-        self.periodic_ms = now_ms + self.interval_ms.max(took_ms * PERIODIC_REST_FACTOR);
         self.rested_ms = now_ms + took_ms * REQUESTED_REST_FACTOR;
+        self.postpone(took_ms, now_ms);
+    }
+
+    /// Restarts the wait for the next periodic scrub, which takes about `scrub_ms`.
+    pub(crate) fn postpone(&mut self, scrub_ms: u64, now_ms: u64) {
+        self.periodic_ms = now_ms + self.interval_ms.max(scrub_ms * PERIODIC_REST_FACTOR);
     }
 }
 

@@ -81,6 +81,12 @@ pub trait Disk {
     }
     /// Makes the file's data and length durable. After an error, the data must be written again: a second sync would report success.
     fn sync(&self, file: &Self::File) -> Result<(), Errno>;
+    /// Frees the disk space of the file from `offset` on, if the file system can. Its length stays, and those bytes may then read as zero.
+    #[doc(hidden)]
+    fn release_from(&self, _file: &Self::File, _offset: u64) -> Result<(), Errno> {
+        Ok(())
+    }
+
     /// Drops cached data, so that the next read comes from stable storage. Call after [`Disk::sync`].
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno>;
     /// Makes all earlier file creations and removals durable.
@@ -130,6 +136,10 @@ where
     fn forget_cache(&self, file: &Self::File) -> Result<(), Errno> {
         (**self).forget_cache(file)
     }
+    fn release_from(&self, file: &Self::File, offset: u64) -> Result<(), Errno> {
+        (**self).release_from(file, offset)
+    }
+
     fn sync_names(&self) -> Result<(), Errno> {
         (**self).sync_names()
     }

@@ -5,8 +5,9 @@
 
 use super::disk::{Disk, Errno};
 use super::load::copy;
-use super::scan::{LogSegment, ScanEnd, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
-use super::segment::file_name;
+use super::release;
+use super::scan::{LogSegment, ScanEnd, ScanFault, ScanFaultKind, ScanStep, SeekPoint, SegmentReader, SegmentScan};
+use super::segment::{SegmentHeader, file_name};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchError, BatchHeader, LogPosition};
 use std::sync::Arc;
@@ -108,18 +109,20 @@ impl<D: Disk, V: FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>> LogRang
         let mut reader = opened.ok_or_else(|| LogReadError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 })?;
         self.check_not_reused(segment, &reader)?;
         let walk = SegmentScan::resume(segment.header, Some(until), segment.seek(self.at.zxid));
-        match self.walk(walk, &mut reader, until) {
+        match self.walk(segment, walk, &mut reader, until) {
             Ok(more) => more.ok_or(LogReadError::Gone),
             // The segment may have been reused during the read.
             Err(fault) => self.check_not_reused(segment, &reader).and(Err(self.fault(slot, fault))),
         }
     }
 
-    /// Checks that the segment has not been reused. Reuse starts by writing a header with a later generation, so any other unexpected
+    /// Checks that the segment has been neither reused nor released. Reuse starts by writing a header with a later generation, so any other unexpected
     /// header is corruption.
     fn check_not_reused(&self, segment: &LogSegment, reader: &SegmentReader<'_, D>) -> Result<(), LogReadError> {
         let slot = segment.header.slot;
-        match reader.header().map_err(|fault| self.fault(slot, fault))? {
+        let block = reader.first_block().map_err(|fault| self.fault(slot, fault))?;
+        match SegmentHeader::decode(&block) {
+            None if release::is_marked(&block, slot) => Err(LogReadError::Gone),
             Some(header) if header == segment.header => Ok(()),
             Some(header) if header.slot == slot && header.generation > segment.header.generation => Err(LogReadError::Gone),
             _ => Err(LogReadError::Corrupt { path: self.disk.path(&file_name(slot)), offset: 0 }),
@@ -127,7 +130,13 @@ impl<D: Disk, V: FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>> LogRang
     }
 
     /// Returns `None` if the starting position is not in the segment, and otherwise whether the visitor wants more.
-    fn walk(&mut self, mut walk: SegmentScan, reader: &mut SegmentReader<'_, D>, until: LogPosition) -> Result<Option<bool>, ScanFault> {
+    fn walk(
+        &mut self,
+        segment: &LogSegment,
+        mut walk: SegmentScan,
+        reader: &mut SegmentReader<'_, D>,
+        until: LogPosition,
+    ) -> Result<Option<bool>, ScanFault> {
         let ends_too_soon = |offset| ScanFault { offset, kind: ScanFaultKind::Inconsistent("the log ends prematurely") };
         while walk.position.zxid < self.at.zxid {
             match walk.next(reader)? {
@@ -143,6 +152,7 @@ impl<D: Disk, V: FnMut(&BatchHeader, &[u8]) -> Result<bool, BatchError>> LogRang
             let offset = walk.offset;
             let ScanStep::Batch(header, frame) = walk.next(reader)? else { return Err(ends_too_soon(offset)) };
             if !(self.visit)(&header, frame).map_err(|bad| ScanFault { offset, kind: ScanFaultKind::Batch(bad) })? {
+                segment.note_read(SeekPoint { after: self.at, offset });
                 return Ok(Some(false));
             }
             self.at = walk.position;

@@ -1,9 +1,9 @@
-//! Receives a snapshot from a peer. It is written in chunks under its final name and then verified against the announced pointer.
+//! Receives a snapshot from a peer. It is written in chunks under its final name, read back, and verified against the announced pointer.
 //!
 //! The file has no effect until `Journal::install` records it in the superblock. If that never happens, the next startup removes it.
 
 use super::disk::{Disk, Errno};
-use super::snapshot::{SnapshotFileError, SnapshotPointer, read};
+use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotReader};
 
 /// Amount of unsynced data that triggers an fsync.
 const SYNC_BYTES: u64 = 16 << 20;
@@ -13,7 +13,7 @@ const SYNC_BYTES: u64 = 16 << 20;
 pub struct IncomingSnapshot<D: Disk> {
     disk: D,
     file: D::File,
-    cluster: u128,
+    reader: SnapshotReader,
     pointer: SnapshotPointer,
     received: u64,
     synced: u64,
@@ -23,7 +23,7 @@ impl<D: Disk> IncomingSnapshot<D> {
     /// Creates the file, replacing any of the same name. Call only if `Journal::receivable` returns true.
     pub fn create(disk: D, cluster: u128, pointer: SnapshotPointer) -> Result<IncomingSnapshot<D>, Errno> {
         let file = disk.create(&pointer.file_name())?;
-        Ok(IncomingSnapshot { disk, file, cluster, pointer, received: 0, synced: 0 })
+        Ok(IncomingSnapshot { disk, file, reader: SnapshotReader::new(cluster, pointer.bytes), pointer, received: 0, synced: 0 })
     }
 
     /// Returns the announced snapshot.
@@ -42,18 +42,25 @@ impl<D: Disk> IncomingSnapshot<D> {
         if offset != self.received || bytes.len() as u64 > self.pointer.bytes - self.received {
             return Err(SnapshotFileError::Misplaced(self.received));
         }
-        self.disk.write_at(&self.file, offset, bytes)?;
-        self.received += bytes.len() as u64;
         if self.received - self.synced >= SYNC_BYTES {
             self.disk.sync(&self.file)?;
+            // Reusing a few pages is cheaper than allocating pages for the whole file.
+            self.disk.forget_cache(&self.file)?;
             self.synced = self.received;
         }
+        self.disk.write_at(&self.file, offset, bytes)?;
+        self.received += bytes.len() as u64;
         Ok(())
+    }
+
+    /// Verifies what was written since the last call, and passes its records to `on_records`. They are valid only if the file finishes.
+    pub(crate) fn read_back(&mut self, on_records: impl FnMut(&[u8])) -> Result<(), SnapshotFileError> {
+        self.reader.read_until(&self.disk, &self.file, self.received, on_records)
     }
 
     /// Syncs the file and its directory, then verifies that it is the announced snapshot. On success, the caller may install it. If
     /// verification fails, the file is removed. Only [`SnapshotFileError::Io`] indicates a problem with the local disk.
-    pub fn finish(self) -> Result<SnapshotPointer, SnapshotFileError> {
+    pub fn finish(mut self) -> Result<SnapshotPointer, SnapshotFileError> {
         let checked = self.check();
         match checked {
             Ok(()) => Ok(self.pointer),
@@ -66,11 +73,14 @@ impl<D: Disk> IncomingSnapshot<D> {
         }
     }
 
-    fn check(&self) -> Result<(), SnapshotFileError> {
+    fn check(&mut self) -> Result<(), SnapshotFileError> {
         self.disk.sync(&self.file)?;
         self.disk.sync_names()?;
-        let found = read(&self.disk, &self.pointer.file_name(), self.cluster, |_| (), |_| ())?;
-        if found == self.pointer { Ok(()) } else { Err(SnapshotFileError::Other) }
+        self.read_back(|_| ())?;
+        if self.received < self.pointer.bytes {
+            return Err(SnapshotFileError::Trailer);
+        }
+        if self.reader.finish(&self.disk, &self.file)? == self.pointer { Ok(()) } else { Err(SnapshotFileError::Other) }
     }
 
     /// Removes the partial file.
@@ -84,7 +94,7 @@ impl<D: Disk> IncomingSnapshot<D> {
 mod tests {
     use super::*;
     use crate::log::outgoing::OutgoingSnapshots;
-    use crate::log::snapshot::SnapshotFile;
+    use crate::log::snapshot::{SnapshotFile, read};
     use crate::testing::disk::SimDisk;
     use falconer_wire::batch::LogPosition;
     use falconer_wire::zxid::Zxid;
@@ -120,6 +130,20 @@ mod tests {
         assert_eq!(incoming.finish(), Ok(pointer));
         disk.power_on_worst();
         assert_eq!(read(&disk, &pointer.file_name(), 5, |_| (), |_| ()), Ok(pointer));
+    }
+
+    #[test]
+    fn records_are_passed_on_once_and_as_soon_as_their_chunk_is_complete() {
+        let ((from, pointer), disk) = (sender(), SimDisk::new(2));
+        let (mut incoming, mut chunks) = (IncomingSnapshot::create(&disk, 5, pointer).unwrap(), Vec::new());
+        for part in from.contents(&pointer.file_name()).chunks(997) {
+            incoming.write(incoming.received(), part).unwrap();
+            let before = chunks.len();
+            incoming.read_back(|records| chunks.push(records.len())).unwrap();
+            assert!(chunks.len() <= before + 1);
+        }
+        assert!(chunks.into_iter().eq((0..50).map(|number| 1000 * number)));
+        assert_eq!(incoming.finish(), Ok(pointer));
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub fn segment<D: Disk>(disk: &D, slot: u32, mut on_item: impl FnMut(SegmentItem
     let bytes = disk.len(&file)?;
     let mut reader = SegmentReader::open(disk, slot, bytes)?.ok_or(Errno::EIO)?;
     let errno = |fault: ScanFault| if let ScanFaultKind::Io(errno) = fault.kind { errno } else { Errno::EIO };
-    let Some(header) = reader.header().map_err(errno)? else { return Ok(false) };
+    let Some(header) = SegmentHeader::decode(&reader.first_block().map_err(errno)?) else { return Ok(false) };
     on_item(SegmentItem::Header(&header));
     let mut scan = SegmentScan::new(header, None);
     let why = loop {

@@ -3,6 +3,7 @@
 //! A promise may have to wait for the running job, so jobs are short: a segment is prepared in slices.
 
 use super::disk::{Disk, Errno};
+use super::release;
 use super::segment;
 use super::snapshot;
 use super::superblock::{FILE_NAME, Superblock};
@@ -12,6 +13,8 @@ use falconer_wire::zxid::Zxid;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogJob {
     /// Writes zeros to the range `from..to` of a new segment file of length `bytes`. Creates the file if `from` is 0.
+    ///
+    /// If `bytes` is 0, the slot exists already: an empty range releases its disk space, and any other allocates that part again.
     PrepareSegment {
         slot: u32,
         bytes: u64,
@@ -25,9 +28,15 @@ pub enum LogJob {
 }
 
 impl LogJob {
+    pub(super) fn release(slot: u32) -> LogJob {
+        LogJob::PrepareSegment { slot, bytes: 0, from: 0, to: 0 }
+    }
+
     /// Runs the job to completion.
     pub fn run<D: Disk>(&self, disk: &D) -> Result<(), Errno> {
         match self {
+            LogJob::PrepareSegment { slot, bytes: 0, to: 0, .. } => release::release(disk, *slot),
+            LogJob::PrepareSegment { slot, bytes: 0, from, to } => release::refill(disk, *slot, *from..*to),
             LogJob::PrepareSegment { slot, bytes, from, to } => segment::prepare_slice(disk, *slot, *bytes, *from..*to),
             LogJob::WriteSuperblock(superblock) => superblock.write(disk, 1),
             LogJob::RemoveSnapshot { zxid } => {

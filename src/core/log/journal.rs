@@ -17,6 +17,7 @@ use super::LogJob;
 use super::disk::Errno;
 use super::feed::LogReaderMap;
 use super::recovery::RecoveredLog;
+use super::room::DiskRoom;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::snapshot::SnapshotPointer;
 use super::space::{LogConfig, LogSpace, REPEAT_MS};
@@ -95,8 +96,6 @@ pub struct Journal {
     failed: bool,
     /// The last attempt to write was refused.
     is_refused: bool,
-    /// See [`Journal::set_reserve_in_use`].
-    is_reserve_in_use: bool,
 }
 
 impl Journal {
@@ -114,7 +113,6 @@ impl Journal {
             now_ms: 0,
             failed: false,
             is_refused: false,
-            is_reserve_in_use: false,
         }
     }
 
@@ -148,10 +146,15 @@ impl Journal {
         self.space.reader_map(self.durable)
     }
 
-    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers` segments and the free disk space.
+    /// Retains the batches after this zxid for a lagging peer, within `LogConfig::slots_for_peers` and the space that snapshots leave.
     /// Retention never blocks appends: if no other slot is available, the oldest segment is reused.
     pub fn retain(&mut self, after: Option<Zxid>) {
         self.space.retain_for_peers(after);
+    }
+
+    /// Keeps the snapshot that a learner is fetching, even if enough newer ones are complete.
+    pub(crate) fn retain_snapshot(&mut self, zxid: Option<Zxid>) {
+        self.space.retain_snapshot(zxid);
     }
 
     /// Retains the log and the snapshots from which the last `keep_ms` of changes can be rebuilt, within `bytes_max` of log segments.
@@ -178,12 +181,28 @@ impl Journal {
 
     /// Returns whether disk space is low, in which case requests that grow the tree must be rejected. Clears once space is available.
     pub fn space_low(&self) -> bool {
-        self.space.low() || self.is_reserve_in_use
+        self.space.low()
     }
 
     /// Reports whether the host has had to release the disk space that it reserves for the log, which counts as low space.
     pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
-        self.is_reserve_in_use = is_in_use;
+        self.space.set_reserve_in_use(is_in_use);
+    }
+
+    pub(crate) fn set_disk_room(&mut self, room: DiskRoom) {
+        self.space.set_room(room);
+    }
+
+    /// Makes a snapshot due after this much logged payload at the latest, whatever the size of the tree.
+    #[doc(hidden)]
+    pub fn limit_payload_between_snapshots(&mut self, bytes: u64) {
+        self.space.schedule.limit_payload(bytes);
+    }
+
+    /// Reports the time, and the size of the tree, which is about that of its next snapshot.
+    pub(crate) fn observe(&mut self, tree_bytes: u64, now_ms: u64) {
+        self.space.set_tree_bytes(tree_bytes);
+        self.now_ms = now_ms;
     }
 
     /// Returns the time at which [`Journal::tick`] next has work to do, on the caller's clock.
@@ -418,19 +437,19 @@ impl Journal {
 
     /// Records the start of a snapshot, at a committed batch boundary after the snapshot in [`Journal::superblock`].
     pub fn snapshot_started(&mut self) {
-        self.space.snapshot_started();
+        self.space.schedule.on_started(self.now_ms);
     }
 
     /// Records that the snapshot in progress was cancelled and its file removed, because the state is being replaced.
     pub fn snapshot_cancelled(&mut self) {
-        self.space.snapshot_cancelled();
+        self.space.schedule.on_cancelled();
     }
 
     /// Handles the result of writing a snapshot (see `SnapshotFile::finish`). Only a disk failure is fatal.
     pub fn snapshot_written(&mut self, result: Result<SnapshotPointer, Errno>, now_ms: u64, out: &mut Vec<JournalEffect>) {
         self.now_ms = now_ms;
         match result {
-            Ok(pointer) => self.space.snapshot_written(pointer),
+            Ok(pointer) => self.space.snapshot_written(pointer, now_ms),
             Err(errno) if !errno.is_failure() => self.space.snapshot_refused(now_ms),
             Err(errno) => {
                 let file = "snapshot".to_string();

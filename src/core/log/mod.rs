@@ -5,8 +5,9 @@
 //! log.0000 .. log.NNNN  segments: fixed-size files, reused in a ring and ordered by sequence number
 //! snapshot.<zxid>       the state at one batch boundary
 //! ```
-//! Segments are never removed. One is reused once it lies entirely before the superblock's snapshot. A snapshot is removed when enough
-//! newer ones are complete, or at the next startup if the superblock never referenced it. The log can be truncated to match a leader's or
+//! Segments are never removed. One is reused once it lies entirely before the superblock's snapshot, or releases its disk space if a
+//! snapshot needs that. A snapshot is removed when enough newer ones are complete,
+//! or at the next startup if the superblock never referenced it. The log can be truncated to match a leader's or
 //! replaced by a peer's snapshot; neither operation modifies it in place.
 //!
 //! Recovery scans the log from the newest valid snapshot, verifying each frame's checksum, generation and hash chain. The point at which no
@@ -38,9 +39,12 @@ mod load;
 pub mod loss;
 pub mod outgoing;
 pub mod recovery;
+mod release;
 pub mod repair;
 mod retention;
+mod room;
 mod scan;
+mod schedule;
 pub mod segment;
 mod slots;
 pub mod snapshot;
@@ -57,6 +61,8 @@ pub use job::LogJob;
 pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
 #[doc(hidden)]
 pub use repair as mend;
+#[doc(hidden)]
+pub use room::DiskRoom;
 pub use space::LogConfig;
 pub use superblock::{AckWatermark, EpochPromise};
 

@@ -5,7 +5,11 @@
 
 use super::disk::{Disk, Errno};
 use super::snapshot::{SnapshotFileError, SnapshotPointer, SnapshotVerifier};
-use std::collections::BTreeMap;
+use falconer_wire::limits::{PEER_WINDOW_BYTES, SNAPSHOT_CHUNK_BYTES};
+use std::collections::{BTreeMap, VecDeque};
+
+/// A peer that resumes lacks at most a window of the chunks that were read for it.
+const CHECKPOINTS_MAX: usize = PEER_WINDOW_BYTES / SNAPSHOT_CHUNK_BYTES + 2;
 
 /// The snapshot transfer of each peer and its progress. Used on the background thread.
 #[derive(Default)]
@@ -17,8 +21,8 @@ struct SnapshotTransfer {
     pointer: SnapshotPointer,
     /// Has verified everything before the next chunk.
     checker: SnapshotVerifier,
-    /// The checker's state before the last chunk, which the peer may request again.
-    before: SnapshotVerifier,
+    /// The checker's states before the last chunks, which the peer may request again.
+    checkpoints: VecDeque<SnapshotVerifier>,
 }
 
 impl OutgoingSnapshots {
@@ -38,7 +42,7 @@ impl OutgoingSnapshots {
             return Err(SnapshotFileError::Other);
         }
         let fresh = SnapshotVerifier::new(cluster, *pointer)?;
-        let new = || SnapshotTransfer { pointer: *pointer, checker: fresh.clone(), before: fresh.clone() };
+        let new = || SnapshotTransfer { pointer: *pointer, checker: fresh.clone(), checkpoints: VecDeque::new() };
         let outgoing = self.peers.entry(peer).or_insert_with(new);
         if outgoing.pointer != *pointer {
             *outgoing = new();
@@ -66,15 +70,17 @@ impl SnapshotTransfer {
         buf: &mut [u8],
         read: impl Fn(u64, &mut [u8]) -> Result<usize, Errno>,
     ) -> Result<(), SnapshotFileError> {
-        if self.checker.passed() != offset {
-            self.checker = if self.before.passed() == offset { self.before.clone() } else { fresh };
+        if self.checker.passed() > offset {
+            self.checkpoints.retain(|checkpoint| checkpoint.passed() <= offset);
+            self.checker = self.checkpoints.pop_back().unwrap_or(fresh);
         }
         while self.checker.passed() < offset {
             let most = (offset - self.checker.passed()).min(buf.len() as u64) as usize;
             let len = read(self.checker.passed(), &mut buf[..most])?;
             self.checker.pass(&buf[..len])?;
         }
-        self.before = self.checker.clone();
+        self.checkpoints.drain(..self.checkpoints.len().saturating_sub(CHECKPOINTS_MAX - 1));
+        self.checkpoints.push_back(self.checker.clone());
         Ok(())
     }
 }
@@ -140,6 +146,15 @@ mod tests {
         assert_eq!(fetch(&disk, &SnapshotPointer { position: elsewhere, ..pointer }, 64), Err(SnapshotFileError::Other));
         disk.remove(&pointer.file_name()).unwrap();
         assert_eq!(fetch(&disk, &pointer, 64), Err(SnapshotFileError::Missing));
+    }
+
+    #[test]
+    fn a_peer_resumes_within_its_window_without_rereading_the_file() {
+        let ((disk, pointer), mut outgoing, mut buf) = (disk(), OutgoingSnapshots::default(), [0; 10]);
+        (0..60).for_each(|chunk| assert_eq!(outgoing.read(&disk, CLUSTER, 2, &pointer, 10 * chunk, &mut buf), Ok(10)));
+        disk.flip(&pointer.file_name(), 70, 1);
+        assert_eq!(outgoing.read(&disk, CLUSTER, 2, &pointer, 275, &mut buf), Ok(10));
+        assert!(outgoing.read(&disk, CLUSTER, 2, &pointer, 200, &mut buf).is_err());
     }
 
     #[test]

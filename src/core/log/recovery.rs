@@ -29,6 +29,9 @@ use std::collections::BTreeSet;
 use super::format::is_unfinished;
 pub use super::format::{FormatOptions, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
 
+/// A starting server scans this many segments before its snapshot, so that a peer that lags a little needs no snapshot.
+const OLDER_SEGMENTS_SCANNED: usize = 4;
+
 /// The reason why the data directory cannot be used. Nothing has been modified.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RecoveryError {
@@ -122,6 +125,8 @@ pub struct RecoveredLog {
     pub(super) positions: Vec<LogPosition>,
     /// Slots that hold no part of the log.
     pub(super) blank: Vec<u32>,
+    /// Those of them that have released their disk space.
+    pub(super) released: Vec<u32>,
     /// The number of segment files.
     pub(super) slots: u32,
     /// The highest generation ever assigned to a segment.
@@ -178,6 +183,7 @@ impl RecoveredLog {
             segments: Vec::new(),
             positions: vec![tail],
             blank: (0..SLOTS_AT_FORMAT).collect(),
+            released: Vec::new(),
             slots: SLOTS_AT_FORMAT,
             generation: 0,
             first_segment: 0,
@@ -226,8 +232,8 @@ impl RecoveredLog {
         self.superblock.seen.iter().map(|seen| seen.zxid).max().filter(|zxid| *zxid > self.tail.zxid)
     }
 
-    /// Returns every batch boundary in the log, oldest first, starting with the base of the oldest segment. The list reaches back before
-    /// the snapshot if older segments are intact.
+    /// Returns the batch boundaries in the log, oldest first, starting with the base of a segment. The list reaches back before the
+    /// snapshot if older segments are intact: after [`inspect`] to the oldest one, and after [`open`] by a few segments.
     pub fn positions(&self) -> &[LogPosition] {
         &self.positions
     }
@@ -289,12 +295,12 @@ pub fn sync_and_inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<Snap
     if let Some(verdict) = settled()
         && let Some((named, _)) = named_snapshot(disk)
     {
-        let found = inspect_assuming(disk, Some(named));
+        let found = inspect_with(disk, read_superblock(disk)?, Some(named), OLDER_SEGMENTS_SCANNED);
         if verdict() == Some(named) {
             return found;
         }
     }
-    inspect(disk)
+    inspect_with(disk, read_superblock(disk)?, None, OLDER_SEGMENTS_SCANNED)
 }
 
 /// Syncs every data file and drops its cached pages, so that recovery reads stable storage. A cached block may not be durable, and an fsync that
@@ -332,19 +338,16 @@ pub fn named_snapshot<D: Disk>(disk: &D) -> Option<(SnapshotPointer, u128)> {
 
 /// Reads and validates the directory without modifying it.
 pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
-    inspect_assuming(disk, None)
+    inspect_with(disk, read_superblock(disk)?, None, usize::MAX)
 }
 
-/// `intact`: a snapshot whose file need not be verified.
-fn inspect_assuming<D: Disk>(disk: &D, intact: Option<SnapshotPointer>) -> Result<RecoveredLog, RecoveryError> {
-    inspect_with(disk, read_superblock(disk)?, intact)
-}
-
-/// Takes the result of [`read_superblock`].
+/// Takes the result of [`read_superblock`]. `intact`: a snapshot whose file need not be verified. Of the segments before the snapshot, at
+/// most `older_scanned_max` are read.
 pub(super) fn inspect_with<D: Disk>(
     disk: &D,
     (superblock, spare): (Superblock, usize),
     intact: Option<SnapshotPointer>,
+    older_scanned_max: usize,
 ) -> Result<RecoveredLog, RecoveryError> {
     let slots = SegmentSlots::read(disk, &superblock)?;
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
@@ -356,7 +359,7 @@ pub(super) fn inspect_with<D: Disk>(
         check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
     }
     let needed = log.segments.len();
-    let dropped = log.reach_back(disk, &superblock, older);
+    let dropped = log.reach_back(disk, &superblock, older, older_scanned_max);
     let mut blank = [slots.blank, slots.unreadable, dropped].concat();
     blank.sort_unstable();
     let known = superblock.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
@@ -373,6 +376,7 @@ pub(super) fn inspect_with<D: Disk>(
         segments: log.segments,
         positions: log.positions,
         blank,
+        released: slots.released,
         slots: slots.count,
         generation: slots.generation,
         end: log.end,

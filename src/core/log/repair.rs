@@ -128,6 +128,7 @@ fn scan_for_repair<D: Disk>(disk: &D, corruption: &LogCorruption) -> Result<Opti
         first_segment: segments.len(),
         segments,
         blank: slots.blank,
+        released: slots.released,
         slots: slots.count,
         generation: slots.generation,
         spare,

@@ -9,7 +9,7 @@ use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchError, BatchHeader, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Read size, large enough to reach a disk's full throughput.
@@ -57,12 +57,12 @@ impl<'d, D: Disk> SegmentReader<'d, D> {
         self.bytes
     }
 
-    /// Reads the current header from the file, bypassing the buffer.
-    pub(super) fn header(&self) -> Result<Option<SegmentHeader>, ScanFault> {
+    /// Reads the current first block from the file, bypassing the buffer.
+    pub(super) fn first_block(&self) -> Result<AlignedBuf, ScanFault> {
         let mut block = AlignedBuf::with_capacity(BLOCK_BYTES);
         let read = self.disk.read_at(&self.file, 0, &mut block);
         read.map_err(|errno| ScanFault { offset: 0, kind: ScanFaultKind::Io(errno) })?;
-        Ok(SegmentHeader::decode(&block))
+        Ok(block)
     }
 
     /// Returns `len` bytes at `offset`. The range must be block-aligned and inside the file.
@@ -101,14 +101,37 @@ pub(super) struct SeekPoint {
 pub(super) struct LogSegment {
     pub header: SegmentHeader,
     pub seeks: Arc<Vec<SeekPoint>>,
+    /// Set if startup has not scanned the segment, which then has no seek points.
+    last_read: Option<LastRead>,
 }
+
+/// Where the last read of a segment stopped. All copies of the segment share it, and it is no part of their value.
+#[derive(Clone, Default, Debug)]
+struct LastRead(Arc<Mutex<Option<SeekPoint>>>);
+
+impl PartialEq for LastRead {
+    fn eq(&self, _: &LastRead) -> bool {
+        true
+    }
+}
+
+impl Eq for LastRead {}
 
 /// Minimum distance between seek points.
 const SEEK_BYTES: u64 = 1 << 20;
 
 impl LogSegment {
     pub(super) fn new(header: SegmentHeader) -> LogSegment {
-        LogSegment { header, seeks: Arc::default() }
+        LogSegment { header, seeks: Arc::default(), last_read: None }
+    }
+
+    pub(super) fn unscanned(header: SegmentHeader) -> LogSegment {
+        LogSegment { last_read: Some(LastRead::default()), ..LogSegment::new(header) }
+    }
+
+    /// Lets the next read of an unscanned segment start where this one stops.
+    pub(super) fn note_read(&self, seek: SeekPoint) {
+        self.last_read.iter().for_each(|last| *last.0.lock().expect("lock poisoned") = Some(seek));
     }
 
     /// Records that the frame at `offset` follows the batch `after`. Offsets must ascend.
@@ -122,7 +145,8 @@ impl LogSegment {
     /// Returns the last seek point at or before zxid `after`.
     pub(super) fn seek(&self, after: Zxid) -> SeekPoint {
         let first = SeekPoint { after: self.header.base, offset: FIRST_FRAME };
-        self.seeks.iter().copied().take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
+        let last_read = self.last_read.as_ref().and_then(|last| *last.0.lock().expect("lock poisoned"));
+        self.seeks.iter().copied().chain(last_read).take_while(|seek| seek.after.zxid <= after).last().unwrap_or(first)
     }
 }
 

@@ -286,15 +286,17 @@ fn fill<D: Disk>(disk: &D, name: &str, bytes: u64, slice: Range<u64>) -> Result<
     } else {
         disk.open(name)?.ok_or(Errno::EIO)?
     };
-    static ZEROS: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::with_capacity(ZERO_FILL_BYTES));
-    let mut offset = slice.start;
-    while offset < slice.end {
-        let len = (slice.end - offset).min(ZEROS.len() as u64);
-        disk.write_at(&file, offset, &ZEROS[..len as usize])?;
-        offset += len;
-    }
-    disk.sync(&file)?;
+    write_zeros(disk, &file, slice.clone())?;
     if slice.end == bytes { disk.sync_names() } else { Ok(()) }
+}
+
+/// Overwrites a part of the file with zeros, and syncs it.
+pub(super) fn write_zeros<D: Disk>(disk: &D, file: &D::File, part: Range<u64>) -> Result<(), Errno> {
+    static ZEROS: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::with_capacity(ZERO_FILL_BYTES));
+    for offset in part.clone().step_by(ZEROS.len()) {
+        disk.write_at(file, offset, &ZEROS[..(part.end - offset).min(ZEROS.len() as u64) as usize])?;
+    }
+    disk.sync(file)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use super::disk::Disk;
 use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
+use super::release;
 use super::scan::SegmentReader;
 use super::segment::{SLOTS_MAX, SegmentHeader, file_name, read_start, slot_of};
 use super::superblock::Superblock;
@@ -17,6 +18,8 @@ pub(super) struct SegmentSlots {
     /// The longest chain of consecutive segments that leads to the end of the log, oldest first.
     pub run: Vec<SegmentHeader>,
     pub blank: Vec<u32>,
+    /// The blank slots that have released their disk space.
+    pub released: Vec<u32>,
     /// Slots that are not zeroed but have no intact header.
     pub unreadable: Vec<u32>,
     /// The highest generation known to have been assigned.
@@ -31,7 +34,8 @@ impl SegmentSlots {
         let count = count_slots(disk, superblock)?;
         // Start at the log floor, so that the next floor is higher than all earlier ones.
         let generation = superblock.log_floor;
-        let mut slots = SegmentSlots { run: Vec::new(), blank: Vec::new(), unreadable: Vec::new(), generation, count };
+        let mut slots =
+            SegmentSlots { run: Vec::new(), blank: Vec::new(), released: Vec::new(), unreadable: Vec::new(), generation, count };
         let mut headers = BTreeMap::new();
         for slot in 0..count {
             let Some(header) = slots.read_one(disk, superblock, slot)? else { continue };
@@ -53,8 +57,9 @@ impl SegmentSlots {
         };
         let blocks = reader.view(0, 2 * BLOCK_BYTES).map_err(|fault| to_recovery_error(disk, slot, Zxid::ZERO, fault))?;
         let Some(header) = SegmentHeader::decode(&blocks[..BLOCK_BYTES]) else {
-            let clean = blocks.iter().all(|byte| *byte == 0);
-            if clean {
+            let is_released = release::is_marked(blocks, slot);
+            self.released.extend(is_released.then_some(slot));
+            if is_released || blocks.iter().all(|byte| *byte == 0) {
                 self.blank.push(slot)
             } else {
                 self.unreadable.push(slot)

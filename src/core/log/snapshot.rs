@@ -232,33 +232,78 @@ pub fn read<D: Disk>(
     mut progress: impl FnMut(u64),
 ) -> Result<SnapshotPointer, SnapshotFileError> {
     let file = disk.open(name)?.ok_or(SnapshotFileError::Missing)?;
-    let bytes = disk.len(&file)?;
-    if bytes < 2 * END_BYTES as u64 {
-        return Err(SnapshotFileError::Trailer);
-    }
-    let mut header = [0; END_BYTES];
-    disk.read_at(&file, 0, &mut header)?;
-    let position = decode_header(&header, cluster)?;
-    let mut hash = Xxh3::new();
-    hash.update(&header);
-    let (mut offset, mut chunks, mut payload_bytes) = (END_BYTES as u64, 0u32, 0u64);
-    let mut chunk = Vec::new();
-    let end = bytes - END_BYTES as u64;
-    while offset < end {
-        read_chunk(disk, &file, chunks, offset, end, &mut chunk)?;
-        let payload = &chunk[CHUNK_HEADER_BYTES..];
+    let mut reader = SnapshotReader::new(cluster, disk.len(&file)?);
+    reader.read_until(disk, &file, u64::MAX, |payload| {
         on_chunk(payload);
-        hash.update(&chunk);
-        offset += chunk.len() as u64;
-        chunks += 1;
-        payload_bytes += payload.len() as u64;
-        progress(chunk.len() as u64);
+        progress((CHUNK_HEADER_BYTES + payload.len()) as u64);
+    })?;
+    reader.finish(disk, &file)
+}
+
+/// Reads and verifies a snapshot file that may still be growing.
+pub(super) struct SnapshotReader {
+    cluster: u128,
+    /// The final length of the file.
+    bytes: u64,
+    /// Set once the header is read.
+    position: Option<LogPosition>,
+    offset: u64,
+    hash: Xxh3,
+    chunks: u32,
+    payload_bytes: u64,
+    chunk: Vec<u8>,
+}
+
+impl SnapshotReader {
+    pub(super) fn new(cluster: u128, bytes: u64) -> SnapshotReader {
+        let (offset, hash) = (END_BYTES as u64, Xxh3::new());
+        SnapshotReader { cluster, bytes, position: None, offset, hash, chunks: 0, payload_bytes: 0, chunk: Vec::new() }
     }
-    let mut trailer = [0; END_BYTES];
-    disk.read_at(&file, end, &mut trailer)?;
-    let digest = hash.digest128();
-    check_trailer(&trailer, chunks, payload_bytes, digest)?;
-    Ok(SnapshotPointer { position, bytes, digest })
+
+    /// Passes the payloads of the next chunks to `on_chunk`, as far as they lie within the first `written` bytes.
+    pub(super) fn read_until<D: Disk>(
+        &mut self,
+        disk: &D,
+        file: &D::File,
+        written: u64,
+        mut on_chunk: impl FnMut(&[u8]),
+    ) -> Result<(), SnapshotFileError> {
+        let end = self.bytes.checked_sub(END_BYTES as u64).filter(|end| *end >= END_BYTES as u64).ok_or(SnapshotFileError::Trailer)?;
+        if self.position.is_none() && written >= END_BYTES as u64 {
+            let mut header = [0; END_BYTES];
+            disk.read_at(file, 0, &mut header)?;
+            self.position = Some(decode_header(&header, self.cluster)?);
+            self.hash.update(&header);
+        }
+        while self.offset < end && self.offset + CHUNK_HEADER_BYTES as u64 <= written {
+            let (payload_at, mut header) = (self.offset + CHUNK_HEADER_BYTES as u64, [0; CHUNK_HEADER_BYTES]);
+            let left = end.checked_sub(payload_at).ok_or(SnapshotFileError::Chunk(self.chunks))?;
+            disk.read_at(file, self.offset, &mut header)?;
+            let len = chunk_len(&header, self.chunks, left)?;
+            if payload_at + len as u64 > written {
+                break;
+            }
+            self.chunk.resize(len, 0);
+            disk.read_at(file, payload_at, &mut self.chunk)?;
+            if crc32c_append(crc32c(&header[..12]), &self.chunk) != u32::from_le_bytes(get(&header, 12)) {
+                return Err(SnapshotFileError::Chunk(self.chunks));
+            }
+            self.hash.update(&header);
+            self.hash.update(&self.chunk);
+            (self.offset, self.chunks, self.payload_bytes) = (payload_at + len as u64, self.chunks + 1, self.payload_bytes + len as u64);
+            on_chunk(&self.chunk);
+        }
+        Ok(())
+    }
+
+    /// Verifies the trailer. Call after reading the whole file.
+    pub(super) fn finish<D: Disk>(&self, disk: &D, file: &D::File) -> Result<SnapshotPointer, SnapshotFileError> {
+        let position = self.position.filter(|_| self.offset + END_BYTES as u64 == self.bytes).ok_or(SnapshotFileError::Trailer)?;
+        let (mut trailer, digest) = ([0; END_BYTES], self.hash.digest128());
+        disk.read_at(file, self.offset, &mut trailer)?;
+        check_trailer(&trailer, self.chunks, self.payload_bytes, digest)?;
+        Ok(SnapshotPointer { position, bytes: self.bytes, digest })
+    }
 }
 
 /// Verifies a snapshot file as a stream of bytes, in slices of any size.
@@ -367,21 +412,6 @@ fn decode_header(header: &[u8], cluster: u128) -> Result<LogPosition, SnapshotFi
         FORMAT => Ok(LogPosition { zxid: Zxid(u64::from_le_bytes(get(header, 24))), chain: u128::from_le_bytes(get(header, 32)) }),
         newer => Err(SnapshotFileError::Format(newer)),
     }
-}
-
-/// Reads the chunk at `offset`, including its header, into `chunk` and verifies its checksum.
-fn read_chunk<D: Disk>(disk: &D, file: &D::File, index: u32, offset: u64, end: u64, chunk: &mut Vec<u8>) -> Result<(), SnapshotFileError> {
-    let payload_at = offset + CHUNK_HEADER_BYTES as u64;
-    if payload_at > end {
-        return Err(SnapshotFileError::Chunk(index));
-    }
-    chunk.resize(CHUNK_HEADER_BYTES, 0);
-    disk.read_at(file, offset, chunk)?;
-    let len = chunk_len(chunk, index, end - payload_at)?;
-    chunk.resize(CHUNK_HEADER_BYTES + len, 0);
-    disk.read_at(file, payload_at, &mut chunk[CHUNK_HEADER_BYTES..])?;
-    let crc = crc32c_append(crc32c(&chunk[..12]), &chunk[CHUNK_HEADER_BYTES..]);
-    if crc == u32::from_le_bytes(get(chunk, 12)) { Ok(()) } else { Err(SnapshotFileError::Chunk(index)) }
 }
 
 fn chunk_len(header: &[u8], index: u32, left: u64) -> Result<usize, SnapshotFileError> {

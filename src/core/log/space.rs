@@ -1,4 +1,4 @@
-//! Disk space management for the log: slot allocation, segment reuse, snapshot scheduling and the background jobs for them.
+//! Disk space management for the log: slot allocation, segment reuse, snapshot retention and the background jobs for them.
 //!
 //! One job runs at a time; the event loop executes it and reports the result. A segment is reused only after the record that makes it
 //! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
@@ -6,8 +6,11 @@
 use super::disk::Errno;
 use super::feed::LogReaderMap;
 use super::recovery::RecoveredLog;
+use super::release;
 use super::retention::HistoryRetention;
+use super::room::DiskRoom;
 use super::scan::LogSegment;
+use super::schedule::{SnapshotFacts, SnapshotSchedule};
 use super::segment::{SLOTS_MAX, SegmentHeader};
 use super::snapshot::SnapshotPointer;
 use super::superblock::{AckWatermark, EpochPromise, SEEN_MAX, Superblock};
@@ -22,14 +25,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const READY_SLOTS: usize = 2;
 /// Without a free slot the log waits, so the next segment is zero-filled in steps this many times as large, which need fewer fsyncs.
 const URGENT_PREPARE_FACTOR: u64 = 32;
-/// A snapshot is also due when the log, including frame padding, reaches this multiple of the payload threshold.
-const PADDING_FACTOR: u64 = 8;
-/// A log whose transactions average this size is replayed about as fast as a snapshot is loaded.
-const LARGE_TXN_BYTES: u64 = 4 << 10;
-/// Such a log may grow to this multiple of the last snapshot, as far as [`PADDING_FACTOR`] and the disk allow.
-const LARGE_TXNS_LOG_FACTOR: u64 = 4;
-/// A snapshot up to this size may be larger than the log that it makes obsolete.
-const SMALL_SNAPSHOT_BYTES: u64 = 8 << 20;
+/// Beyond `LogConfig::slots_for_peers`, lagging peers may retain this multiple of the snapshot's size: the log that grows while a learner
+/// fetches and loads it.
+const PEER_LOG_FACTOR: u64 = 2;
 
 /// Delay before repeating a write that the server cannot continue without.
 pub(super) const REPEAT_MS: u64 = 50;
@@ -39,7 +37,7 @@ pub(super) const REPEAT_MS: u64 = 50;
 pub struct LogConfig {
     /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
     pub slots: u32,
-    /// Maximum number of segment files when retaining batches for lagging peers. See `Journal::retain`.
+    /// Number of segments before the snapshot that lagging peers may retain, and more beside a large snapshot. See `Journal::retain`.
     pub slots_for_peers: u32,
     /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
     pub slots_for_fallback: u32,
@@ -47,7 +45,7 @@ pub struct LogConfig {
     pub prepare_bytes: u64,
     /// Maximum size of a write that groups queued batches. The default takes a disk a few milliseconds.
     pub write_bytes_max: u64,
-    /// Logged payload after which a snapshot is due. The size of the last snapshot applies instead if it is larger.
+    /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size applies instead if that is larger.
     pub snapshot_payload_bytes: u64,
     /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller than the logged payload.
     pub snapshot_txns: u64,
@@ -97,6 +95,15 @@ pub(super) struct LogSpace {
     /// Sequence number for the next segment if `segments` is empty.
     sequence: u64,
     blank: BTreeSet<u32>,
+    /// Slots without disk space, which must be refilled before they are used.
+    released: BTreeSet<u32>,
+    /// One of those, and the offset up to which it is refilled.
+    refilling: Option<(u32, u64)>,
+    room: DiskRoom,
+    /// The expected size of the next snapshot.
+    tree_bytes: u64,
+    /// See `Journal::set_reserve_in_use`.
+    is_reserve_in_use: bool,
     generation: u64,
     job: Option<LogJob>,
     /// When to repeat `job`, which was refused for lack of a resource.
@@ -111,14 +118,14 @@ pub(super) struct LogSpace {
     seen: Option<[AckWatermark; SEEN_MAX]>,
     /// Lagging peers still need the batches after this zxid.
     retained: Option<Zxid>,
+    /// A learner is fetching the snapshot with this zxid.
+    sent: Option<Zxid>,
     history: HistoryRetention,
     /// A complete local snapshot that the superblock does not reference yet.
     unreferenced_snapshot: Option<SnapshotPointer>,
     snapshots: VecDeque<Zxid>,
     remove: VecDeque<Zxid>,
-    since: LogGrowth,
-    /// Log growth before the snapshot in progress, restored if that snapshot is cancelled.
-    before_snapshot: Option<LogGrowth>,
+    pub schedule: SnapshotSchedule,
     /// True if a snapshot is due immediately: recovery could not use the newest one, or the last attempt found the disk full.
     overdue: bool,
     segment_refused: bool,
@@ -137,7 +144,12 @@ impl LogSpace {
             sealed: false,
             truncated: Vec::new(),
             sequence: 1,
-            blank: recovered.blank.iter().copied().collect(),
+            blank: recovered.blank.iter().copied().filter(|slot| !recovered.released.contains(slot)).collect(),
+            released: recovered.released.iter().copied().collect(),
+            refilling: None,
+            room: DiskRoom::default(),
+            tree_bytes: 0,
+            is_reserve_in_use: false,
             generation: recovered.generation,
             job: None,
             repeat_at_ms: None,
@@ -147,12 +159,12 @@ impl LogSpace {
             install: None,
             seen: None,
             retained: None,
+            sent: None,
             history: HistoryRetention::default(),
             unreferenced_snapshot: None,
             snapshots: recovered.snapshots.iter().copied().collect(),
             remove: recovered.garbage.iter().copied().collect(),
-            since: recovered.since,
-            before_snapshot: None,
+            schedule: SnapshotSchedule::new(config, recovered.since, seed),
             overdue: recovered.fell_back.is_some(),
             segment_refused: false,
             snapshot_refused: false,
@@ -264,6 +276,53 @@ impl LogSpace {
         self.retained = after;
     }
 
+    /// See `Journal::retain_snapshot`.
+    pub(super) fn retain_snapshot(&mut self, zxid: Option<Zxid>) {
+        self.sent = zxid;
+    }
+
+    pub(super) fn set_room(&mut self, room: DiskRoom) {
+        self.room = room;
+    }
+
+    pub(super) fn set_tree_bytes(&mut self, bytes: u64) {
+        self.tree_bytes = bytes;
+    }
+
+    pub(super) fn set_reserve_in_use(&mut self, is_in_use: bool) {
+        self.is_reserve_in_use = is_in_use;
+    }
+
+    fn last_snapshot_bytes(&self) -> u64 {
+        self.superblock.snapshot.map_or(0, |snapshot| snapshot.bytes)
+    }
+
+    fn next_snapshot_bytes(&self) -> u64 {
+        self.tree_bytes.max(self.last_snapshot_bytes())
+    }
+
+    /// Returns whether another segment leaves room for the retained snapshots and the one being written.
+    fn may_grow(&self) -> bool {
+        let missing = self.config.snapshots_retained.saturating_sub(self.snapshots.len()) as u64 + 1;
+        !self.snapshot_refused && self.room.fits(self.segment_bytes(), missing.saturating_mul(self.next_snapshot_bytes()))
+    }
+
+    /// Returns whether the log takes space that the next snapshot needs.
+    fn starves_snapshots(&self) -> bool {
+        let is_short = self.snapshot_refused || !self.schedule.is_running() && !self.room.fits(0, self.next_snapshot_bytes());
+        is_short && self.room.holds_snapshots
+    }
+
+    /// Returns the number of slots that have their disk space.
+    fn allocated_slots(&self) -> u32 {
+        self.superblock.slots - self.released.len() as u32
+    }
+
+    /// Returns the number of segments that lie entirely before the snapshot.
+    fn obsolete_segments(&self) -> usize {
+        self.segments.partition_point(|segment| segment.header.base.zxid <= self.floor()).saturating_sub(1)
+    }
+
     /// See `Journal::retain_history`.
     pub(super) fn retain_history(&mut self, keep_ms: u64, bytes_max: u64) {
         self.history = HistoryRetention::new(keep_ms, (bytes_max / self.segment_bytes()).min(SLOTS_MAX.into()) as u32);
@@ -277,48 +336,34 @@ impl LogSpace {
 
     /// Counts an appended batch towards the next snapshot.
     pub(super) fn count(&mut self, batch: &BatchHeader, frame_bytes: u64) {
-        self.since.add(batch, frame_bytes);
+        self.schedule.growth_mut().add(batch, frame_bytes);
     }
 
     /// Returns whether a snapshot is due. None starts while removals are pending, because one might target the new file's name.
     pub(super) fn wants_snapshot(&self, now_ms: u64) -> bool {
         let refused = self.snapshot_refused && now_ms < self.retry_at_ms;
         let removing = !self.remove.is_empty() || matches!(self.job, Some(LogJob::RemoveSnapshot { .. }));
-        if self.before_snapshot.is_some() || self.install.is_some() || refused || removing || self.since.txns == 0 {
+        if !self.schedule.may_start() || self.install.is_some() || refused || removing {
             return false;
         }
-        let last_bytes = self.superblock.snapshot.map_or(0, |s| s.bytes);
-        let due_bytes = self.config.snapshot_payload_bytes.max(last_bytes);
-        let has_large_txns = self.since.payload_bytes / self.since.txns >= LARGE_TXN_BYTES;
-        // The log reaches back to the second newest snapshot.
-        let capacity_bytes = u64::from(self.config.slots_for_fallback) * self.segment_bytes() / 2;
-        let extended_bytes = (LARGE_TXNS_LOG_FACTOR * last_bytes).min(self.config.snapshot_payload_bytes.saturating_mul(PADDING_FACTOR));
-        let small = last_bytes <= self.config.snapshot_payload_bytes.min(SMALL_SNAPSHOT_BYTES.max(self.since.payload_bytes));
-        self.overdue
-            || self.since.payload_bytes >= if has_large_txns { due_bytes.max(extended_bytes.min(capacity_bytes)) } else { due_bytes }
-            || self.since.frame_bytes / PADDING_FACTOR >= due_bytes
-            || (small && self.since.txns >= self.config.snapshot_txns)
-            || (self.segment_refused && self.available() == 0)
-    }
-
-    pub(super) fn snapshot_started(&mut self) {
-        assert!(self.before_snapshot.is_none(), "a snapshot is already in progress");
-        self.before_snapshot = Some(std::mem::take(&mut self.since));
+        let facts =
+            SnapshotFacts { last_bytes: self.last_snapshot_bytes(), segment_bytes: self.segment_bytes(), may_grow: self.may_grow() };
+        self.overdue || self.schedule.is_due(facts, now_ms) || (self.segment_refused && self.available() == 0)
     }
 
     /// Records that the local snapshot is complete, synced and verified.
-    pub(super) fn snapshot_written(&mut self, pointer: SnapshotPointer) {
-        assert!(self.before_snapshot.is_some() && self.unreferenced_snapshot.is_none(), "no snapshot is being written");
+    pub(super) fn snapshot_written(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+        assert!(self.schedule.is_running() && self.unreferenced_snapshot.is_none(), "no snapshot is being written");
         self.snapshot_refused = false;
         match self.install {
             None if pointer.position.zxid > self.floor() => self.unreferenced_snapshot = Some(pointer),
-            _ => self.discard_superseded(pointer),
+            _ => self.discard_superseded(pointer, now_ms),
         }
     }
 
     /// Discards a local snapshot that a peer's snapshot has superseded.
-    fn discard_superseded(&mut self, pointer: SnapshotPointer) {
-        self.before_snapshot = None;
+    fn discard_superseded(&mut self, pointer: SnapshotPointer, now_ms: u64) {
+        self.schedule.on_finished(now_ms);
         let names = [self.install, self.superblock.snapshot].map(|named| named.map(|p| p.position.zxid));
         if !names.contains(&Some(pointer.position.zxid)) {
             self.remove.push_back(pointer.position.zxid);
@@ -369,23 +414,13 @@ impl LogSpace {
 
     /// Returns whether no snapshot exists or is in progress.
     pub(super) fn without_snapshot(&self) -> bool {
-        self.superblock.snapshot.is_none()
-            && self.unreferenced_snapshot.is_none()
-            && self.install.is_none()
-            && self.before_snapshot.is_none()
-    }
-
-    /// Cancels the snapshot in progress. The log growth before it counts towards the next one again.
-    pub(super) fn snapshot_cancelled(&mut self) {
-        let before = self.before_snapshot.take().expect("a snapshot is in progress");
-        self.since.payload_bytes += before.payload_bytes;
-        self.since.frame_bytes += before.frame_bytes;
-        self.since.txns += before.txns;
+        self.superblock.snapshot.is_none() && self.unreferenced_snapshot.is_none() && self.install.is_none() && !self.schedule.is_running()
     }
 
     /// Handles a snapshot that failed because the disk is full: removes all but the newest snapshot and schedules a retry.
     pub(super) fn snapshot_refused(&mut self, now_ms: u64) {
-        self.snapshot_cancelled();
+        self.schedule.on_cancelled();
+        self.sent = None;
         self.overdue = true;
         self.snapshot_refused = true;
         self.retry_at_ms = now_ms + self.config.retry_ms;
@@ -393,7 +428,7 @@ impl LogSpace {
     }
 
     pub(super) fn low(&self) -> bool {
-        self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS)
+        self.snapshot_refused || (self.segment_refused && self.available() < READY_SLOTS) || self.is_reserve_in_use
     }
 
     /// Returns the time of the next retry after a full disk.
@@ -436,21 +471,45 @@ impl LogSpace {
         if let Some(zxid) = self.remove.pop_front() {
             return Some(LogJob::RemoveSnapshot { zxid });
         }
-        let slot = self.superblock.slots;
+        self.release_slot().or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot()).flatten())
+    }
+
+    /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can do without.
+    fn release_slot(&mut self) -> Option<LogJob> {
+        let has_surplus = self.allocated_slots() > self.config.slots && self.blank.len() + self.obsolete_segments() > READY_SLOTS;
+        if !has_surplus || !self.starves_snapshots() {
+            return None;
+        }
+        falconer_wire::mark!("log segment released for a snapshot");
+        let slot = self.blank.pop_last().or_else(|| self.segments.pop_front().map(|segment| segment.header.slot))?;
+        self.released.insert(slot);
+        Some(LogJob::release(slot))
+    }
+
+    /// Returns whether the log needs another slot, or should have one to keep history.
+    fn wants_slot(&self, now_ms: u64) -> bool {
         // Truncated slots become free only once a new segment starts, which itself needs one free slot.
         let few_before = |zxid| self.slots_before(zxid) == 0 || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS;
-        let kept = self.retained.map_or(self.floor(), |after| after.min(self.floor()));
-        let for_peers = slot < self.config.slots_for_peers && few_before(kept);
-        let for_fallback = slot < self.config.slots_for_fallback && few_before(self.fallback());
+        let (slots, kept) = (self.allocated_slots(), self.retained.map_or(self.floor(), |after| after.min(self.floor())));
+        let peer_slots = u64::from(self.config.slots_for_peers) + PEER_LOG_FACTOR * self.last_snapshot_bytes() / self.segment_bytes();
+        let for_peers = (self.obsolete_segments() as u64) < peer_slots && few_before(kept);
+        let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
         let for_history =
-            slot < self.history.slots_max() && self.history.retained_from(self.history_starts(), now_ms).is_some_and(few_before);
-        let few = slot < self.config.slots || few_before(self.floor()) || for_peers || for_fallback || for_history || self.prepared > 0;
-        let may = slot < SLOTS_MAX && !(self.segment_refused && now_ms < self.retry_at_ms);
-        (few && may).then(|| {
-            let (bytes, from) = (self.segment_bytes(), self.prepared);
-            let step = self.config.prepare_bytes.saturating_mul(if self.available() == 0 { URGENT_PREPARE_FACTOR } else { 1 });
-            LogJob::PrepareSegment { slot, bytes, from, to: bytes.min(from.saturating_add(step)) }
-        })
+            slots < self.history.slots_max() && self.history.retained_from(self.history_starts(), now_ms).is_some_and(few_before);
+        let is_needed = slots < self.config.slots || few_before(self.floor()) || self.prepared > 0 || self.refilling.is_some();
+        let is_refused = self.segment_refused && now_ms < self.retry_at_ms;
+        !is_refused && (is_needed || (for_peers || for_fallback || for_history) && self.may_grow())
+    }
+
+    /// Returns the next step in refilling a released slot, or else in adding one. The host refuses a new file while its reserve is in use.
+    fn prepare_slot(&self) -> Option<LogJob> {
+        let step = self.config.prepare_bytes.saturating_mul(if self.available() == 0 { URGENT_PREPARE_FACTOR } else { 1 });
+        let released = self.released.first().filter(|_| self.prepared == 0 && !self.is_reserve_in_use);
+        let (slot, bytes, from) = match self.refilling.or(released.map(|slot| (*slot, release::KEPT_BYTES))) {
+            Some((slot, from)) => (slot, 0, from),
+            None => (self.superblock.slots, self.segment_bytes(), self.prepared),
+        };
+        (slot < SLOTS_MAX).then(|| LogJob::PrepareSegment { slot, bytes, from, to: self.segment_bytes().min(from.saturating_add(step)) })
     }
 
     /// Handles the result of the running job. An error is fatal.
@@ -458,13 +517,23 @@ impl LogSpace {
         let job = self.job.take().expect("a job is running");
         let was_refused = std::mem::take(&mut self.is_job_refused);
         match (&job, result) {
+            // A slot that could not be released is still obsolete.
+            (LogJob::PrepareSegment { bytes: 0, to: 0, .. }, result) if !result.is_err_and(Errno::is_failure) => {}
+            (&LogJob::PrepareSegment { slot, bytes: 0, to, .. }, Ok(())) => {
+                self.segment_refused = false;
+                self.refilling = (to < self.segment_bytes()).then_some((slot, to));
+                if self.refilling.is_none() {
+                    self.released.remove(&slot);
+                    self.blank.insert(slot);
+                }
+            }
             (LogJob::PrepareSegment { to, .. }, Ok(())) => {
                 self.segment_refused = false;
                 self.prepared = *to;
             }
             (LogJob::PrepareSegment { .. }, Err(errno)) if !errno.is_failure() => {
                 self.segment_refused = true;
-                self.prepared = 0;
+                (self.prepared, self.refilling) = (0, None);
                 self.retry_at_ms = now_ms + self.config.retry_ms;
             }
             (LogJob::WriteSuperblock(written), Ok(())) => return Ok(self.on_superblock_written(**written, now_ms)),
@@ -492,14 +561,15 @@ impl LogSpace {
         }
         let installed = self.install.take_if(|pointer| written.log_floor > before.log_floor && written.snapshot == Some(*pointer));
         if let Some(pointer) = installed {
-            self.since = LogGrowth::default();
+            *self.schedule.growth_mut() = LogGrowth::default();
             if let Some(own) = self.unreferenced_snapshot.take() {
-                self.discard_superseded(own);
+                self.discard_superseded(own, now_ms);
             }
+            self.sent = None;
             self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
             assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));
-            self.before_snapshot = None;
+            self.schedule.on_finished(now_ms);
             self.on_snapshot_referenced(pointer, self.config.snapshots_retained, now_ms);
         }
         let requested = self.promise.take_if(|promise| *promise == written.promise());
@@ -526,9 +596,12 @@ impl LogSpace {
         self.sequence = 1;
     }
 
+    /// Keeps the newest `count` snapshots, and the one that a learner is fetching while the log continues it and the disk has room.
     fn retain(&mut self, count: usize) {
-        while self.snapshots.len() > count {
-            self.remove.extend(self.snapshots.pop_front());
-        }
+        let sent = self.sent.filter(|zxid| self.base().is_some_and(|base| base.zxid <= *zxid) && self.may_grow());
+        let (kept, removed): (Vec<Zxid>, Vec<Zxid>) =
+            self.snapshots.drain(..self.snapshots.len().saturating_sub(count)).partition(|zxid| Some(*zxid) == sent);
+        self.remove.extend(removed);
+        kept.into_iter().for_each(|zxid| self.snapshots.push_front(zxid));
     }
 }

@@ -17,7 +17,7 @@ impl LogCorruption {
     pub fn inspect_as_old_copy<D: Disk>(&self, disk: &D) -> Option<RecoveredLog> {
         let (superblock, spare) = read_superblock(disk).ok().filter(|_| self.slot >= SLOTS_AT_FORMAT)?;
         match SegmentReader::open(disk, self.slot, superblock.segment_bytes) {
-            Ok(None) => inspect_with(disk, (Superblock { slots: self.slot, ..superblock }, spare), None).ok(),
+            Ok(None) => inspect_with(disk, (Superblock { slots: self.slot, ..superblock }, spare), None, usize::MAX).ok(),
             Ok(Some(_)) | Err(_) => None,
         }
     }

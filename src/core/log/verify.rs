@@ -1,6 +1,7 @@
 //! Scans the log from the snapshot to its end and checks that the end is legitimate. Read-only.
 //!
-//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them.
+//! Segments older than the snapshot are also scanned, for lagging peers. Corrupt ones are dropped, because recovery does not need them. A
+//! starting server scans only the last few, and a peer that lags further gets the snapshot. The others are verified when they are read.
 
 use super::disk::Disk;
 use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
@@ -116,9 +117,17 @@ impl ScannedLog {
         Ok(())
     }
 
-    /// Prepends segments older than the snapshot, back to the first unreadable one. Returns the slots of the segments left out.
-    pub(super) fn reach_back<D: Disk>(&mut self, disk: &D, superblock: &Superblock, older: &[SegmentHeader]) -> Vec<u32> {
-        for (index, header) in older.iter().enumerate().rev() {
+    /// Prepends segments older than the snapshot, back to the first unreadable one. Scans at most `scanned_max` of them. Returns the slots of the
+    /// segments left out.
+    pub(super) fn reach_back<D: Disk>(
+        &mut self,
+        disk: &D,
+        superblock: &Superblock,
+        older: &[SegmentHeader],
+        scanned_max: usize,
+    ) -> Vec<u32> {
+        let unscanned = older.len().saturating_sub(scanned_max);
+        for (index, header) in older.iter().enumerate().skip(unscanned).rev() {
             let base = self.positions[0];
             let Some((segment, ends)) = read_older(disk, superblock, header, base) else {
                 return older[..=index].iter().map(|header| header.slot).collect();
@@ -126,6 +135,7 @@ impl ScannedLog {
             self.segments.insert(0, segment);
             self.positions.splice(0..1, ends);
         }
+        self.segments.splice(0..0, older[..unscanned].iter().copied().map(LogSegment::unscanned));
         Vec::new()
     }
 }

@@ -85,6 +85,12 @@ impl IntegrityChecks {
         self.is_comparison_requested = true;
     }
 
+    /// Counts the scrub that is part of a snapshot.
+    pub(super) fn on_snapshot_verified(&mut self, now_ms: u64) {
+        self.stats.scrubs_passed += 1;
+        self.schedule.postpone(self.stats.scrub_ms, now_ms);
+    }
+
     /// Suspends snapshots until a scrub has shown whether the corruption is still there.
     pub(super) fn on_snapshot_rejected(&mut self) {
         self.is_snapshot_suspect = true;

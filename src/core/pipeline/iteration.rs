@@ -9,6 +9,7 @@ use super::apply_stage::ApplyStage;
 use super::commit_window::CommitWindow;
 use super::install::SnapshotInstall;
 use super::integrity::IntegrityChecks;
+use super::receive::LoadPermit;
 use super::stopping::ShutdownStage;
 use super::work::{BackgroundTask, SnapshotSource, TaskResult};
 use super::{AppliedTree, BackupSource, BatchTimeline, ClockReading, PeerEvent, PipelineEffect, PipelineInputs, ShardMessage};
@@ -17,7 +18,7 @@ use crate::handoff::message::{SubmitRequest, ToSequencer};
 use crate::integrity::{IntegrityConfig, is_digest_frame};
 use crate::log::disk::Errno;
 use crate::log::snapshot::SnapshotPointer;
-use crate::log::{self, Journal, LogWriteId};
+use crate::log::{self, DiskRoom, Journal, LogWriteId};
 use crate::prepare::lookups::ShardLookups;
 use crate::sequencer::{PinPressure, Sequencer, SequencerEffect};
 use crate::zab::message::PeerMessage;
@@ -79,6 +80,7 @@ pub struct Pipeline {
     writing: Option<SnapshotInProgress>,
     /// Set while a peer's snapshot is being installed.
     pub(super) installing: Option<SnapshotInstall>,
+    load_permit: LoadPermit,
     /// Committed batches waiting for a background thread, which is validating a request or applying the first of them.
     pub(super) unapplied: VecDeque<Arc<Batch>>,
     pub(super) apply_stage: ApplyStage,
@@ -109,6 +111,7 @@ impl Pipeline {
             shard_messages: VecDeque::new(),
             writing: None,
             installing: None,
+            load_permit: LoadPermit::default(),
             unapplied: VecDeque::new(),
             apply_stage: ApplyStage::default(),
             commit_window: CommitWindow::default(),
@@ -138,6 +141,12 @@ impl Pipeline {
     pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
         hub.set_loaded_at(self.journal.superblock().cluster, self.tree.position());
         self.feed = hub;
+    }
+
+    /// Connects the pipeline to the worker that stores the snapshots of peers.
+    #[doc(hidden)]
+    pub fn set_load_permit(&mut self, permit: LoadPermit) {
+        self.load_permit = permit;
     }
 
     pub fn tree(&self) -> &AppliedTree {
@@ -209,6 +218,12 @@ impl Pipeline {
     /// See [`Journal::set_reserve_in_use`].
     pub fn set_reserve_in_use(&mut self, is_in_use: bool) {
         self.journal.set_reserve_in_use(is_in_use);
+    }
+
+    /// Reports the free space of the log's disk.
+    #[doc(hidden)]
+    pub fn set_disk_room(&mut self, room: DiskRoom) {
+        self.journal.set_disk_room(room);
     }
 
     /// Keeps the tree within `bytes`, which the host derives from the memory that the process really uses. Ignored while a background
@@ -415,6 +430,7 @@ impl Pipeline {
 
     /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
     fn maintain_log(&mut self, now: ClockReading) {
+        self.journal.observe(self.tree.memory_bytes().saturating_sub(self.tree.view().pinned_bytes()) as u64, now.ms);
         if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
             self.journal.tick(now.ms, &mut self.journal_effects);
             self.drain_effects(now);
@@ -425,6 +441,7 @@ impl Pipeline {
         let snapshot = self.journal.superblock().snapshot;
         self.sequencer.log_kept(self.journal.log_base(), snapshot);
         self.journal.retain(self.sequencer.held_by_others());
+        self.journal.retain_snapshot(self.sequencer.oldest_snapshot_sent());
         // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
@@ -539,6 +556,8 @@ impl Pipeline {
                 }
                 if offset == 0 {
                     tracing::info!(zxid = %pointer.position.zxid, size_mib = pointer.bytes >> 20, "fetching the leader's snapshot");
+                    let fits = self.sequencer.can_load_beside(self.tree.memory_bytes(), pointer.bytes);
+                    self.load_permit.set(fits.then_some((pointer, self.config.hash_seed)));
                 }
                 PipelineEffect::Work(BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last })
             }
@@ -568,6 +587,9 @@ impl Pipeline {
                 if let Some(writing) = self.writing.take() {
                     self.timeline.snapshot(now.ms - writing.since_ms);
                     self.sequencer.pinned.on_snapshot_written();
+                    if result.is_ok() {
+                        self.integrity.on_snapshot_verified(now.ms);
+                    }
                 }
                 self.journal.snapshot_written(result, now.ms, &mut self.journal_effects);
             }

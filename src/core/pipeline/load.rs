@@ -49,12 +49,20 @@ pub fn load_snapshot<D: Disk>(
     seed: u64,
     progress: impl FnMut(u64),
 ) -> Result<TreeState, LoadError> {
+    Ok(read_snapshot(disk, pointer, cluster, seed, progress)?.finish()?)
+}
+
+/// Like [`load_snapshot`], but leaves it to the caller to link the nodes.
+pub(super) fn read_snapshot<D: Disk>(
+    disk: &D,
+    pointer: &SnapshotPointer,
+    cluster: u128,
+    seed: u64,
+    progress: impl FnMut(u64),
+) -> Result<SnapshotLoader, LoadError> {
     let mut loader = SnapshotLoader::with_seed(true, seed);
     let read = snapshot::read(disk, &pointer.file_name(), cluster, |chunk| loader.push(chunk), progress)?;
-    if read != *pointer {
-        return Err(LoadError::Other);
-    }
-    Ok(loader.finish()?)
+    if read == *pointer { Ok(loader) } else { Err(LoadError::Other) }
 }
 
 /// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`] is faster for many batches.

@@ -17,6 +17,7 @@ mod integrity;
 mod iteration;
 mod load;
 pub mod new_data_dir;
+mod receive;
 mod replacement;
 pub mod solo;
 mod stopping;
@@ -29,6 +30,8 @@ pub use apply_stage::ApplyStageConfig;
 pub use backup::BackupSource;
 pub use iteration::{Pipeline, PipelineConfig};
 pub use load::{LoadError, load_snapshot, load_state, replay};
+#[doc(hidden)]
+pub use receive::LoadPermit;
 pub use stopping::ANSWERS_MS;
 pub use timeline::BatchTimeline;
 pub use tree::AppliedTree;

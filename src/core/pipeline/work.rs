@@ -6,18 +6,18 @@
 
 use super::apply::{LargeBatch, ValidationTask};
 use super::apply_stage::{StageResult, StageTask};
-use super::load::{LoadError, load_snapshot};
+use super::load::LoadError;
+use super::receive::{LoadPermit, SnapshotReceiver};
 use super::replacement::TreeReplacement;
 use crate::handoff::committed::CommittedBatch;
 use crate::log::disk::{Disk, Errno};
 use crate::log::feed::{self, LogReadError, LogReaderMap};
-use crate::log::incoming::IncomingSnapshot;
 use crate::log::outgoing::OutgoingSnapshots;
 use crate::log::repair::{self, CorruptRange, MissingBatch};
 use crate::log::snapshot::{SnapshotFile, SnapshotFileError, SnapshotPointer};
 use crate::log::{DiskFailure, LogJob};
 use crate::sequencer::ValidationResult;
-use crate::tree::snapshot::{SnapshotEncoder, SnapshotLoadError as BadTree};
+use crate::tree::snapshot::{JobRunner, SnapshotEncoder, SnapshotLoadError as BadTree};
 use crate::tree::{TreeScrub, TreeState, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{FEED_BYTES, SNAPSHOT_CHUNK_BYTES};
@@ -195,7 +195,7 @@ impl FatalDiskError {
 }
 
 /// Logs that a partial snapshot still takes space. The superblock does not name the file, so the next startup removes it.
-fn report_leftover(removal: Result<(), Errno>) {
+pub(super) fn report_leftover(removal: Result<(), Errno>) {
     if let Err(errno) = removal {
         tracing::warn!(error = %errno, "cannot remove a partial snapshot");
     }
@@ -204,11 +204,7 @@ fn report_leftover(removal: Result<(), Errno>) {
 /// Runs the tasks of one lane.
 pub struct LaneWorker<D: Disk + Clone> {
     disk: D,
-    incoming: Option<IncomingSnapshot<D>>,
-    /// The tree of the last snapshot received, until the snapshot is installed.
-    received: Option<(SnapshotPointer, Box<TreeState>)>,
-    /// The last snapshot that was rejected. The leader may offer it many times.
-    rejected: Option<SnapshotPointer>,
+    receiver: SnapshotReceiver<D>,
     outgoing: OutgoingSnapshots,
     /// The state that is lent to the apply stage.
     staged: Option<Box<TreeState>>,
@@ -219,14 +215,24 @@ pub struct LaneWorker<D: Disk + Clone> {
 impl<D: Disk + Clone> LaneWorker<D> {
     pub fn new(disk: D) -> LaneWorker<D> {
         LaneWorker {
+            receiver: SnapshotReceiver::new(disk.clone()),
             disk,
-            incoming: None,
-            received: None,
-            rejected: None,
             outgoing: OutgoingSnapshots::default(),
             staged: None,
             piece_bytes: SNAPSHOT_CHUNK_BYTES,
         }
+    }
+
+    /// Lets this worker load a peer's snapshot while it arrives, and finish it with `run_jobs`. See [`super::Pipeline::set_load_permit`].
+    #[doc(hidden)]
+    pub fn enable_fast_loads(&mut self, permit: LoadPermit, run_jobs: JobRunner) {
+        (self.receiver.permit, self.receiver.run_jobs) = (permit, run_jobs);
+    }
+
+    /// Frees the memory of a transfer that has stalled. Call after a long time without a task.
+    #[doc(hidden)]
+    pub fn on_idle(&mut self) {
+        self.receiver.release_memory();
     }
 
     /// Runs the task and returns its result for the pipeline.
@@ -234,15 +240,11 @@ impl<D: Disk + Clone> LaneWorker<D> {
         Ok(match task {
             BackgroundTask::Job(job) => TaskResult::Job(job.run(&self.disk)),
             BackgroundTask::Snapshot(cut) => self.write(cut),
-            BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last } => self.store(pointer, cluster, offset, &bytes, last)?,
-            BackgroundTask::Verify { pointer, cluster, hash_seed } => self.verify(pointer, cluster, hash_seed)?,
-            BackgroundTask::Load { pointer, cluster, hash_seed } => {
-                let loaded = match self.received.take().filter(|(received, _)| *received == pointer) {
-                    Some((_, state)) => Ok(state),
-                    None => load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ()).map(Box::new),
-                };
-                TaskResult::Loaded(loaded.map_err(|error| FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error })?)
+            BackgroundTask::StorePiece { pointer, cluster, offset, bytes, last } => {
+                self.receiver.store(pointer, cluster, offset, &bytes, last)?
             }
+            BackgroundTask::Verify { pointer, cluster, hash_seed } => self.receiver.verify(pointer, cluster, hash_seed)?,
+            BackgroundTask::Load { pointer, cluster, hash_seed } => self.receiver.load(pointer, cluster, hash_seed)?,
             BackgroundTask::Check(check) => check.run(),
             BackgroundTask::Apply(step) => TaskResult::Applied(step.apply()),
             BackgroundTask::Stage(task) => TaskResult::Staged(task.run(&mut self.staged)),
@@ -264,13 +266,13 @@ impl<D: Disk + Clone> LaneWorker<D> {
     // ---- local snapshots
 
     fn write(&mut self, cut: SnapshotSource) -> TaskResult {
-        self.received = None;
+        self.receiver.abandon();
         let mut file = match SnapshotFile::create(self.disk.clone(), cut.cluster, cut.position) {
             Ok(file) => file,
             Err(errno) => return TaskResult::SnapshotWritten(Err(errno)),
         };
         let (mut walk, mut chunk, mut more) = (SnapshotEncoder::new(cut.view), Vec::with_capacity(CHUNK_BYTES * 2), true);
-        let mut scrub = TreeScrub::of_contents();
+        let mut scrub = TreeScrub::default();
         while more {
             chunk.clear();
             let written = match mutant!(SnapshotsUnverified) {
@@ -292,69 +294,6 @@ impl<D: Disk + Clone> LaneWorker<D> {
         // Let the tree free the memory that only this view retains.
         drop(walk);
         TaskResult::SnapshotWritten(file.finish())
-    }
-
-    // ---- a peer's snapshot
-
-    fn store(
-        &mut self,
-        pointer: SnapshotPointer,
-        cluster: u128,
-        offset: u64,
-        bytes: &[u8],
-        last: bool,
-    ) -> Result<TaskResult, FatalDiskError> {
-        let bad = match self.add(pointer, cluster, offset, bytes) {
-            Ok(end) if !last => return Ok(TaskResult::PieceStored { pointer, end: Some(end) }),
-            Ok(end) => match self.incoming.take().expect("a chunk was just stored").finish() {
-                Ok(pointer) => return Ok(TaskResult::SnapshotReceived(pointer)),
-                Err(bad) => {
-                    tracing::warn!(bytes = end, error = %bad, "the leader's snapshot failed verification; fetching it again");
-                    bad
-                }
-            },
-            Err(bad) => bad,
-        };
-        // Unless the disk has failed, the snapshot is fetched again.
-        if let SnapshotFileError::Io(errno) = bad
-            && errno.is_failure()
-        {
-            return Err(DiskFailure { file: pointer.file_name(), offset: 0, errno }.into());
-        }
-        if let Some(file) = self.incoming.take() {
-            report_leftover(file.abandon());
-        }
-        Ok(TaskResult::PieceStored { pointer, end: None })
-    }
-
-    /// Loads a received snapshot before it replaces the log. Its checksums prove only that it is what the sender wrote.
-    fn verify(&mut self, pointer: SnapshotPointer, cluster: u128, hash_seed: u64) -> Result<TaskResult, FatalDiskError> {
-        match load_snapshot(&self.disk, &pointer, cluster, hash_seed, |_| ()) {
-            Ok(state) => {
-                self.received = Some((pointer, Box::new(state)));
-                return Ok(TaskResult::SnapshotVerified(pointer));
-            }
-            Err(LoadError::Records(error)) => {
-                if self.rejected.replace(pointer) != Some(pointer) {
-                    tracing::error!(zxid = %pointer.position.zxid, %error, "rejecting the leader's corrupt snapshot; restart the leader");
-                }
-            }
-            Err(LoadError::File(SnapshotFileError::Io(errno))) if !errno.is_failure() => {}
-            Err(error) => return Err(FatalDiskError::Load { path: self.disk.path(&pointer.file_name()), error }),
-        }
-        report_leftover(self.disk.remove(&pointer.file_name()));
-        Ok(TaskResult::PieceStored { pointer, end: None })
-    }
-
-    /// Stores a chunk and returns the offset of the next one.
-    fn add(&mut self, pointer: SnapshotPointer, cluster: u128, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotFileError> {
-        if offset == 0 {
-            self.received = None;
-            self.incoming = Some(IncomingSnapshot::create(self.disk.clone(), cluster, pointer)?);
-        }
-        let file = self.incoming.as_mut().filter(|file| file.pointer() == pointer).ok_or(SnapshotFileError::Misplaced(0))?;
-        file.write(offset, bytes)?;
-        Ok(file.received())
     }
 
     // ---- for peers

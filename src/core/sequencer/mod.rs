@@ -443,7 +443,6 @@ impl Sequencer {
     }
 
     /// Handles one record from a shard's ring.
-    #[doc(hidden)]
     pub fn on_shard_message(&mut self, shard: u16, message: ToSequencer<'_>, state: &TreeView, now_ms: u64, wall_ms: i64) {
         self.on_shard_record(shard, &message, None, state, now_ms, wall_ms);
     }

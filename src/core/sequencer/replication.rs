@@ -611,10 +611,14 @@ impl Sequencer {
     // ---- completions of background work
 
     /// Completes [`ZabEffect::Feed`]. `None`: the log no longer reaches back that far.
-    #[doc(hidden)]
     pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         self.zab.on_batches_read(token, batches, now_ms);
         self.drain_zab_effects(now_ms);
+    }
+
+    /// See [`crate::zab::Zab::oldest_snapshot_sent`].
+    pub(crate) fn oldest_snapshot_sent(&self) -> Option<Zxid> {
+        self.zab.oldest_snapshot_sent()
     }
 
     /// Completes [`ZabEffect::ReadSnapshot`]. `None`: the file no longer exists.

@@ -415,6 +415,10 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    fn release_from(&self, file: &SimFile, offset: u64) -> Result<(), Errno> {
+        self.write_at(file, offset, &vec![0; self.len(file)?.saturating_sub(offset) as usize])
+    }
+
     fn sync_names(&self) -> Result<(), Errno> {
         let mut inner = self.0.borrow_mut();
         let fault = inner.strike(false)?;

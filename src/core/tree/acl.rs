@@ -93,6 +93,23 @@ impl AclLists {
     }
 }
 
+/// A bit set of ACL ids.
+#[derive(Default)]
+pub(super) struct AclIdSet(Vec<u64>);
+
+impl AclIdSet {
+    /// Adds `id` and returns whether it was new.
+    pub(super) fn insert(&mut self, id: AclId) -> bool {
+        let (word, bit) = (id.0 as usize / 64, 1 << (id.0 % 64));
+        if self.0.len() <= word {
+            self.0.resize(word + 1, 0);
+        }
+        let is_new = self.0[word] & bit == 0;
+        self.0[word] |= bit;
+        is_new
+    }
+}
+
 /// The writer's bookkeeping for the ACLs. Methods that change ACLs take the [`AclLists`] as an argument.
 pub(super) struct AclTable {
     /// Number of nodes that refer to each ACL.

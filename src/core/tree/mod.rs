@@ -51,6 +51,7 @@ mod totals;
 mod trie;
 mod versions;
 mod view;
+mod walk;
 
 pub(crate) use acl::is_acl;
 pub use acl::{AclId, PERMS_ALL};
@@ -62,12 +63,12 @@ pub(crate) use prefetch::TxnPrefetcher;
 pub use quota::{Quota, QuotaValues};
 pub use replay::LogReplayer;
 pub(crate) use resolve::ChangePath;
-pub use scrub::TreeDamage;
 pub(crate) use scrub::TreeScrub;
 pub use search::SearchResult;
 pub use session::SessionRecord;
 pub use trie::TOGETHER as PREFETCHED_TOGETHER;
 pub use view::{NodeRef, TreeView};
+pub use walk::TreeDamage;
 
 use acl::{AclLists, AclTable};
 use block::{NodeBlock, NodeHeader};

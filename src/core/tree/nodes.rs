@@ -242,6 +242,11 @@ impl NodeStore {
         self.index.find(mem, key, |handle| self.is_at(mem, handle, path)).map(|handle| NodeLocation { handle, key })
     }
 
+    /// Returns the node with this key that `is_it` accepts.
+    pub(super) fn find_by(&self, mem: HeapRef<'_>, key: u64, is_it: impl FnMut(HeapHandle) -> bool) -> Option<HeapHandle> {
+        self.index.find(mem, key, is_it)
+    }
+
     /// Returns the names and locations of the children of the node at `path`, in name order. Children are scattered in memory, so they are
     /// prefetched in groups.
     pub(super) fn child_locations<'a>(
@@ -353,10 +358,9 @@ impl NodeStore {
         self.len += entries.len() as u64;
     }
 
-    /// Fills the empty index with the [`super::trie::entry`] of every node.
-    pub(super) fn index_all(&mut self, heap: &mut Heap, mut entries: Vec<u64>) {
-        entries.sort_unstable();
-        self.index.fill(heap, &entries);
+    /// Fills the empty index with the sorted [`super::trie::entry`] of every node.
+    pub(super) fn index_all(&mut self, heap: &mut Heap, entries: &[u64]) {
+        self.index.fill(heap, entries);
         self.len = entries.len() as u64;
     }
 

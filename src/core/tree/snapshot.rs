@@ -10,20 +10,23 @@
 //! session  id i64   timeout_ms i32   password 16   owner: conn u64   sequence boot u32   server shard u16
 //! end      nodes u64   sessions u64   has digest u8   digest u128
 //! ```
-//! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes come in any order. The enclosing file
-//! provides the checksums. [`SnapshotEncoder`] writes snapshots and [`SnapshotLoader`] reads them.
+//! The head comes first and the end last. An ACL precedes the first node that refers to it. Nodes come in any order, but load fastest if
+//! siblings are adjacent and sorted. The enclosing file provides the checksums.
+//! [`SnapshotEncoder`] writes snapshots and [`SnapshotLoader`] reads them.
 //!
 //! Unlike ZooKeeper's, a snapshot is never fuzzy: it is the state at one zxid, whatever is applied while it is written.
 
+mod encoder;
 mod link;
 mod load;
 mod siblings;
-mod walk;
 
+pub use encoder::SnapshotEncoder;
 pub use load::{SnapshotLoadError, SnapshotLoader};
+#[doc(hidden)]
+pub use siblings::JobRunner;
 pub use siblings::LoadJob;
-pub(super) use walk::IdSet;
-pub use walk::SnapshotEncoder;
+pub(crate) use siblings::run_in_order;
 
 use super::session::SessionRecord;
 use super::{AclId, NodeRef};

@@ -3,6 +3,7 @@
 use super::bootstrap::BootstrapGuard;
 use super::election::{EpochLimit, PreVoteLease};
 use super::identity::DiskIdentity;
+use super::incoming::SnapshotFetch;
 use super::liveness::{AbandonedLeader, LoopActivity};
 use super::log_state::LogState;
 use super::outbox::Outbox;
@@ -37,10 +38,7 @@ pub(super) struct ZabContext {
     pub log: LogState,
     pub watermarks: AckWatermarks,
     pub snapshot: Option<SnapshotPointer>,
-    /// A partly received snapshot and the next offset.
-    pub incoming: Option<(SnapshotPointer, u64)>,
-    /// A snapshot chunk is being written, or the snapshot is replacing the log. The log must not be reported to peers meanwhile.
-    pub storing: bool,
+    pub fetch: SnapshotFetch,
     pub full: bool,
     /// Peers whose repair request is being served.
     pub finding_for: BTreeSet<u16>,
@@ -89,8 +87,7 @@ impl ZabContext {
             log: LogState::new(start.positions, start.committed, start.pending),
             watermarks,
             snapshot: start.snapshot,
-            incoming: None,
-            storing: false,
+            fetch: SnapshotFetch::default(),
             full: false,
             finding_for: BTreeSet::new(),
             promising_since_ms: now_ms,
@@ -112,7 +109,6 @@ impl ZabContext {
         self.log.assert_invariants();
         assert!(self.log.received().zxid.epoch() <= self.disk.promise().epoch, "the log's epoch does not exceed the promised epoch");
         assert!(!self.voters.changes() || self.voters.version() <= self.log.appended().zxid, "a proposed membership is in the log");
-        assert!(self.incoming.is_none_or(|(pointer, offset)| offset <= pointer.bytes), "an incoming snapshot has its announced size");
         assert!(!self.outbox.is_up(self.me()), "a server has no link to itself");
     }
 
@@ -167,7 +163,7 @@ impl ZabContext {
 
     /// Whether the whole log is durable, no batch is queued and no snapshot is being stored. Does not cover a promise in flight.
     pub(super) fn is_disk_idle(&self) -> bool {
-        self.log.is_idle() && !self.storing
+        self.log.is_idle() && !self.fetch.is_storing()
     }
 
     pub(super) fn start_promise(&mut self, promise: EpochPromise) {
@@ -210,9 +206,8 @@ impl ZabContext {
 
     pub(super) fn on_snapshot_installed(&mut self, pointer: SnapshotPointer) {
         falconer_wire::mark!("peer snapshot installed");
-        assert!(self.storing, "the last chunk was being stored");
-        self.incoming = None;
-        self.storing = false;
+        assert!(self.fetch.is_storing(), "the last chunk was being stored");
+        self.fetch.on_ended();
         self.snapshot = Some(pointer);
         self.log.restart(pointer.position);
         self.voters.forget_after(Zxid::ZERO);

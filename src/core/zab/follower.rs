@@ -15,7 +15,6 @@ use super::{RoleChange, RoleStatus, ZabEffect, voters};
 use crate::log::EpochPromise;
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::LogPosition;
-use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::members::{NO_SERVER, decode_optional_id};
 use falconer_wire::mutant;
 use falconer_wire::raw_batch::RawBatch;
@@ -278,7 +277,7 @@ impl FollowerState {
     /// Reconnects if the source is alive but catching up has stalled. Waiting for our own disk is not a stall.
     fn reconnect_if_stalled(&mut self, cx: &mut ZabContext) {
         let caught_up = self.serving && self.stage == FollowerStage::Active;
-        if caught_up || cx.storing || self.stage == FollowerStage::Promising {
+        if caught_up || cx.fetch.is_storing() || self.stage == FollowerStage::Promising {
             self.progress_ms = cx.now_ms;
         } else if cx.now_ms >= self.progress_ms + cx.config.join_stall_ms {
             falconer_wire::mark!("follower reconnects after a stalled sync");
@@ -339,13 +338,10 @@ impl FollowerState {
             // Queued batches continue the log that the snapshot replaces.
             cx.log.clear_queue();
         }
-        let offset = match cx.incoming {
-            Some((known, offset)) if known == pointer && offset < pointer.bytes => offset,
-            _ => 0,
-        };
-        cx.incoming = Some((pointer, offset));
         self.stage = FollowerStage::Snapshot(pointer);
-        self.request_chunk(cx, pointer, offset);
+        if let Some(offset) = cx.fetch.start(pointer) {
+            self.request_chunk(cx, pointer, offset);
+        }
     }
 
     fn request_chunk(&self, cx: &mut ZabContext, pointer: SnapshotPointer, offset: u64) {
@@ -355,21 +351,26 @@ impl FollowerState {
     fn on_chunk(&mut self, cx: &mut ZabContext, zxid: Zxid, offset: u64, bytes: &[u8]) {
         self.received_ms = cx.now_ms;
         let FollowerStage::Snapshot(pointer) = self.stage else { return };
-        if pointer.position.zxid != zxid || cx.incoming != Some((pointer, offset)) || cx.storing || bytes.len() > SNAPSHOT_CHUNK_BYTES {
+        if pointer.position.zxid != zxid {
             return;
         }
-        self.progress_ms = cx.now_ms;
-        let end = offset + bytes.len() as u64;
-        if end > pointer.bytes {
-            return cx.disconnect(self.source, "snapshot is longer than announced");
+        match cx.fetch.on_chunk(offset, bytes) {
+            Ok(Some((offset, new))) => {
+                self.progress_ms = cx.now_ms;
+                let last = offset + new.len() as u64 == pointer.bytes;
+                cx.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: new.to_vec(), last });
+            }
+            Ok(None) => {}
+            Err(why) => cx.disconnect(self.source, why),
         }
-        cx.storing = true;
-        cx.outbox.push(ZabEffect::WriteSnapshot { pointer, offset, bytes: bytes.to_vec(), last: end == pointer.bytes });
     }
 
-    pub(super) fn on_chunk_stored(&mut self, cx: &mut ZabContext, pointer: SnapshotPointer, end: u64) {
+    /// `stored`: the snapshot and the end of its stored part, if the write has advanced that.
+    pub(super) fn on_chunk_stored(&mut self, cx: &mut ZabContext, stored: Option<(SnapshotPointer, u64)>) {
         self.send_ack_epoch(cx);
-        if self.stage == FollowerStage::Snapshot(pointer) && cx.incoming == Some((pointer, end)) && end < pointer.bytes {
+        if let Some((pointer, end)) =
+            stored.filter(|(pointer, end)| self.stage == FollowerStage::Snapshot(*pointer) && *end < pointer.bytes)
+        {
             self.request_chunk(cx, pointer, end);
         }
     }

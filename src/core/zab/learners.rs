@@ -6,13 +6,14 @@ use super::ZabEffect;
 use super::context::ZabContext;
 use super::election::EpochVote;
 use super::message::{EncodedPeerMessage, PeerMessage, SyncMode};
+use super::outgoing::SnapshotSend;
 use super::plan::{SyncPlan, plan};
 use super::progress::CatchUpProgress;
 use crate::log::snapshot::SnapshotPointer;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::members::encode_optional_id;
-use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
+use falconer_wire::{mutant, version};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ enum LearnerStage {
     /// Receives every batch after `cursor`.
     Live,
     /// Is fetching this snapshot.
-    Snapshot(SnapshotPointer),
+    Snapshot(SnapshotSend),
     /// Follows this leader but receives its batches from the given relay.
     Relayed(u16),
 }
@@ -49,8 +50,8 @@ pub(super) struct Learner {
     log_read: Option<u64>,
     /// Whether the learner keeps up, so that losing another server would not stall commits.
     pace: CatchUpProgress,
-    /// A snapshot chunk is being read. The learner requests one chunk at a time.
-    reading: bool,
+    /// The last snapshot that it was offered in this sync attempt.
+    offered: Option<Zxid>,
     pub round: u64,
     pub received_ms: u64,
     /// Last time the learner acknowledged a batch or had none outstanding.
@@ -131,10 +132,17 @@ impl Learners {
     pub(super) fn oldest_needed(&self) -> Option<Zxid> {
         let needs = |learner: &Learner| match learner.stage {
             LearnerStage::Live => Some(learner.cursor.zxid),
-            LearnerStage::Snapshot(pointer) => Some(pointer.position.zxid),
+            LearnerStage::Snapshot(send) => Some(send.pointer.position.zxid),
             LearnerStage::Relayed(_) => None,
         };
         self.by_id.values().filter_map(needs).min()
+    }
+
+    /// Returns the zxid of the oldest snapshot that a learner is fetching.
+    pub(super) fn oldest_snapshot_sent(&self) -> Option<Zxid> {
+        let sent =
+            |learner: &Learner| if let LearnerStage::Snapshot(send) = learner.stage { Some(send.pointer.position.zxid) } else { None };
+        self.by_id.values().filter_map(sent).min()
     }
 
     pub(super) fn stats(&self, cx: &ZabContext) -> Vec<LearnerStats> {
@@ -232,8 +240,13 @@ impl Learners {
             return cx.disconnect(peer, "peer has a foreign history");
         };
         falconer_wire::mark!("sync by snapshot");
-        learner.stage = LearnerStage::Snapshot(pointer);
-        (learner.log_read, learner.reading) = (None, false);
+        if learner.offered.replace(pointer.position.zxid).is_some_and(|offered| offered != pointer.position.zxid) {
+            falconer_wire::mark!("learner needs a second snapshot");
+            tracing::warn!(peer, "peer needs another snapshot: its link or disk is slower than the writes, or this disk is too small");
+        }
+        let has_window = cx.outbox.version_of(peer) >= version::SNAPSHOT_WINDOW;
+        learner.stage = LearnerStage::Snapshot(SnapshotSend::new(pointer, if has_window { cx.config.peer_window_bytes } else { 0 }));
+        learner.log_read = None;
         // The snapshot may cover the admission record, which the learner would then never receive.
         learner.admission_proposed = false;
         learner.in_flight.clear();
@@ -246,23 +259,28 @@ impl Learners {
 
     fn on_chunk_request(&mut self, cx: &mut ZabContext, peer: u16, zxid: Zxid, offset: u64) {
         let Some(learner) = self.get_mut(peer) else { return };
-        match learner.stage {
-            LearnerStage::Snapshot(pointer) if pointer.position.zxid == zxid && offset < pointer.bytes => {
-                if !std::mem::replace(&mut learner.reading, true) {
-                    cx.outbox.push(ZabEffect::ReadSnapshot { peer, pointer, offset });
-                }
+        match &mut learner.stage {
+            LearnerStage::Snapshot(send) if send.pointer.position.zxid == zxid && offset < send.pointer.bytes => {
+                send.on_request(offset);
+                read_next_chunk(cx, peer, send);
             }
+            // The reports of a whole window may be in flight when a newer snapshot is offered.
+            LearnerStage::Snapshot(send) if zxid < send.pointer.position.zxid => {}
             _ => self.start_snapshot(cx, peer),
         }
     }
 
     pub(super) fn on_chunk_read(&mut self, cx: &mut ZabContext, peer: u16, pointer: SnapshotPointer, offset: u64, bytes: Option<&[u8]>) {
         let epoch = self.epoch;
-        let fetches = |l: &&mut Learner| matches!(l.stage, LearnerStage::Snapshot(p) if p == pointer);
-        let Some(learner) = self.get_mut(peer).filter(fetches) else { return };
-        learner.reading = false;
+        let Some(Learner { stage: LearnerStage::Snapshot(send), .. }) = self.get_mut(peer) else { return };
         match bytes {
-            Some(bytes) => cx.outbox.send(peer, &PeerMessage::SnapshotChunk { epoch, zxid: pointer.position.zxid, offset, bytes }),
+            _ if send.pointer != pointer => {}
+            Some(bytes) => {
+                if send.on_read(offset, bytes.len()) {
+                    cx.outbox.send(peer, &PeerMessage::SnapshotChunk { epoch, zxid: pointer.position.zxid, offset, bytes });
+                }
+                read_next_chunk(cx, peer, send);
+            }
             None if cx.snapshot == Some(pointer) => cx.disconnect(peer, "cannot read the local snapshot"),
             None => self.start_snapshot(cx, peer),
         }
@@ -331,7 +349,7 @@ impl Learners {
         }
         let (known, appended) = (cx.log.positions().has(upto), cx.log.appended().zxid);
         match learner.stage {
-            LearnerStage::Snapshot(pointer) if pointer.position == upto => (learner.stage, learner.cursor) = (LearnerStage::Live, upto),
+            LearnerStage::Snapshot(send) if send.pointer.position == upto => (learner.stage, learner.cursor) = (LearnerStage::Live, upto),
             LearnerStage::Snapshot(_) => return false,
             LearnerStage::Live if !known && upto.zxid > cx.log.positions().base().zxid && (self.leads || upto.zxid <= appended) => {
                 tracing::error!(peer, zxid = %upto.zxid, "peer acknowledged a zxid of a foreign history");
@@ -349,6 +367,12 @@ impl Learners {
         learner.acknowledge(upto.zxid);
         learner.pace.acknowledged(upto.zxid, cx.log.committed(), cx.now_ms, cx.timeouts.write_ms(cx.now_ms));
         true
+    }
+}
+
+fn read_next_chunk(cx: &mut ZabContext, peer: u16, send: &mut SnapshotSend) {
+    if let Some(offset) = send.next_read() {
+        cx.outbox.push(ZabEffect::ReadSnapshot { peer, pointer: send.pointer, offset });
     }
 }
 
@@ -389,7 +413,7 @@ impl Learner {
             in_flight_bytes: 0,
             log_read: None,
             pace: CatchUpProgress::new(committed, now_ms),
-            reading: false,
+            offered: None,
             round: 0,
             received_ms: now_ms,
             progress_ms: now_ms,

@@ -19,6 +19,7 @@ mod context;
 mod election;
 mod follower;
 mod identity;
+mod incoming;
 mod leader;
 mod learners;
 mod liveness;
@@ -26,6 +27,7 @@ mod log_state;
 mod membership;
 pub mod message;
 mod outbox;
+mod outgoing;
 pub mod plan;
 pub mod positions;
 mod progress;
@@ -78,7 +80,7 @@ pub enum ZabEffect {
     Truncate(LogPosition),
     /// The batch is committed and shards may apply it. Emitted in order, once per batch.
     Commit(Arc<Batch>),
-    /// Read batches after a position from the log, then call `on_batches_read` with the token.
+    /// Read batches after a position from the log, then call [`Zab::on_batches_read`] with the token.
     Feed { after: LogPosition, token: u64 },
     /// Read a snapshot chunk for a peer, then call [`Zab::snapshot_read`].
     ReadSnapshot { peer: u16, pointer: SnapshotPointer, offset: u64 },
@@ -382,7 +384,6 @@ impl Zab {
     // ---- completions of background work
 
     /// Completes [`ZabEffect::Feed`]. `batches` is `None` if the log no longer reaches back that far.
-    #[doc(hidden)]
     pub fn on_batches_read(&mut self, token: u64, batches: Option<Vec<Batch>>, now_ms: u64) {
         let cx = self.cx.at(now_ms);
         if let Some(learners) = self.role.learners_mut() {
@@ -399,18 +400,15 @@ impl Zab {
 
     /// Reports that a snapshot chunk was written. `end` is the offset of the next chunk.
     pub fn snapshot_wrote(&mut self, pointer: SnapshotPointer, end: u64) {
-        self.cx.storing = false;
-        if let Some((_, offset)) = self.cx.incoming.as_mut().filter(|(known, _)| *known == pointer) {
-            *offset = end;
-        }
+        let has_advanced = self.cx.fetch.on_stored(pointer, end);
         if let Some(follower) = self.role.follower_mut() {
-            follower.on_chunk_stored(&mut self.cx, pointer, end);
+            follower.on_chunk_stored(&mut self.cx, has_advanced.then_some((pointer, end)));
         }
     }
 
     /// Reports that the incoming snapshot is invalid or the disk is full. The transfer restarts on a new connection.
     pub fn snapshot_failed(&mut self) {
-        (self.cx.incoming, self.cx.storing) = (None, false);
+        self.cx.fetch.on_ended();
         if let Some(follower) = self.role.follower_mut() {
             follower.on_snapshot_failed(&mut self.cx);
         }

@@ -129,6 +129,11 @@ impl Zab {
         voters.into_iter().chain(self.role.learners().and_then(Learners::oldest_needed)).min()
     }
 
+    /// Returns the zxid of the oldest snapshot that a learner is fetching.
+    pub(crate) fn oldest_snapshot_sent(&self) -> Option<Zxid> {
+        self.role.learners()?.oldest_snapshot_sent()
+    }
+
     /// Whether the log is being repaired.
     pub fn is_repairing(&self) -> bool {
         self.role.repair().is_some()

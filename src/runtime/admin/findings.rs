@@ -222,11 +222,9 @@ impl FindingList {
         if let Some((what, advice)) = status.data_loss.as_ref().map(|loss| loss.split_once(". ").unwrap_or((loss, ""))) {
             self.add(Severity::Broken, format!("{name} reports {what}."), format!("{advice}."));
         } else if let Some(percent) = status.loaded_percent {
-            self.add(
-                Severity::Warning,
-                format!("{name} is loading its data ({percent}%)."),
-                "It will serve clients when loading completes.",
-            );
+            let progress = status.obstacle.strip_prefix("loading data").map_or(String::new(), |progress| format!("Progress{progress}. "));
+            let advice = format!("{progress}It will serve clients when loading completes.");
+            self.add(Severity::Warning, format!("{name} is loading its data ({percent}%)."), advice);
         } else if !status.serving || status.mode == ServerMode::ReadOnly.name() {
             let state = if status.state.is_empty() { "starting" } else { &status.state };
             let what = match status.serving {

@@ -177,7 +177,8 @@ impl ServerStats {
     /// Returns the reason the server should not receive clients, or `None` if it is ready.
     pub fn not_ready_reason(&self) -> Option<String> {
         if let Some(loading) = self.loading {
-            return Some(format!("loading data: {} of {} MiB", loading.done_bytes >> 20, loading.total_bytes >> 20));
+            let bytes = || format!("loading data: {} of {} MiB", loading.done_bytes >> 20, loading.total_bytes >> 20);
+            return Some(self.replication.as_ref().map_or_else(bytes, |replication| replication.obstacle.clone()));
         }
         if self.serves_all() {
             return None;

@@ -19,7 +19,6 @@ use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
 use crate::peer::links::SharedClusterState;
 use crate::peer::queries::{PeerQueryMessage, PeerResponse, QueryAction};
-use crate::progress::LoadProgress;
 use crate::repair::last_repair;
 use falconer_core::conn_id::ConnId;
 use falconer_core::keeper::KeeperProfile;
@@ -54,7 +53,6 @@ const PEER_STATUS_WAIT: Duration = Duration::from_millis(300);
 pub(crate) fn start(
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
-    progress: Arc<LoadProgress>,
     identity: Arc<SharedClusterState>,
     config: &Config,
 ) -> std::io::Result<mpsc::Sender<FourLetterRequest>> {
@@ -76,7 +74,6 @@ pub(crate) fn start(
         settings: ReportedSettings { text: config.to_toml_with(Some(&server.extra)), ..config.admin_settings() },
         server,
         disk,
-        progress,
         // Read-only clients use `isro` to find a server that has a leader.
         allowed: if read_only_mode { whitelist.with(*b"isro") } else { whitelist },
         reads_without_leader: read_only_mode && config.ensemble.is_some(),
@@ -146,7 +143,6 @@ struct AdminHandler {
     admin: AdminListener,
     server: Arc<ServerShared>,
     disk: Arc<FileDisk>,
-    progress: Arc<LoadProgress>,
     allowed: fourletter::Whitelist,
     enforces_authentication: bool,
     /// True if read-only clients are served while there is no leader.
@@ -222,20 +218,23 @@ impl AdminHandler {
         let mut latency = Latency::default();
         reports.iter().for_each(|report| latency.merge(report.stats.answers.latency()));
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
-        let reads_only = self.reads_without_leader && !self.server.is_serving() && self.progress.loading().is_none();
+        let reads_only = self.reads_without_leader && !self.server.is_serving() && self.server.progress.loading().is_none();
         let mode = match &pipeline.replication {
             _ if reads_only => ServerMode::ReadOnly,
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
+        // The status and the readiness check give the progress of a start as the reason why the server is not ready.
+        let progress = self.server.progress.describe().filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
+        let loading = progress.map(|obstacle| crate::admin::ReplicationStats { obstacle, ..Default::default() });
         let data_dir_bytes = directory_bytes(&self.data_dir);
         let log_dir_bytes = if self.log_dir == self.data_dir { data_dir_bytes } else { directory_bytes(&self.log_dir) };
         ServerStats {
             serving: self.server.is_ready() || reads_only,
-            loading: self.progress.loading(),
-            loaded_in_ms: self.progress.took_ms(),
+            loading: self.server.progress.loading(),
+            loaded_in_ms: self.server.progress.took_ms(),
             mode,
-            replication: pipeline.replication.clone(),
+            replication: pipeline.replication.clone().or(loading),
             certificate: self.certificate(),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
@@ -372,7 +371,7 @@ impl AdminHandler {
 
     /// Sends a request to each core and returns the responses that arrive in time.
     fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, message: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
-        if self.progress.loading().is_some() {
+        if self.server.progress.loading().is_some() {
             // The event loops are not running yet.
             return Vec::new();
         }

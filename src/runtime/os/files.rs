@@ -15,6 +15,7 @@ use falconer_core::log::disk::{Disk, Errno, ErrorClass};
 use falconer_core::log::{is_data_file, segment, superblock};
 use falconer_wire::aligned::AlignedBuf;
 use reserve::DiskReserve;
+use rustix::fs::FallocateFlags;
 use shortage::FileRole;
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
@@ -120,6 +121,8 @@ pub struct FileDisk {
     /// One per file system. Set once the server runs.
     reserves: OnceLock<Vec<DiskReserve>>,
     shortages: AtomicU64,
+    /// Free bytes of the log's file system, as last measured.
+    free_bytes: AtomicU64,
 }
 
 /// An open data file.
@@ -149,7 +152,8 @@ impl FileDisk {
             check_placement(&data_dir, &log_dir)?;
         }
         let direct = probe_direct(&log_dir)?;
-        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks, reserves: OnceLock::new(), shortages: AtomicU64::new(0) })
+        let (shortages, free_bytes) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
+        Ok(FileDisk { data_dir, log_dir, direct, _locks: locks, reserves: OnceLock::new(), shortages, free_bytes })
     }
 
     /// Returns the absolute paths of the data directory and the log directory.
@@ -423,6 +427,14 @@ impl Disk for FileDisk {
 
     fn forget_cache(&self, file: &DataFile) -> Result<(), Errno> {
         super::sys::drop_page_cache(&file.0).map_err(errno)
+    }
+
+    fn release_from(&self, file: &DataFile, offset: u64) -> Result<(), Errno> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        match rustix::fs::fallocate(&file.0, flags, offset, self.len(file)?.saturating_sub(offset)) {
+            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+            Err(error) => Err(errno(error.into())),
+        }
     }
 
     fn sync_names(&self) -> Result<(), Errno> {

@@ -148,7 +148,7 @@ impl ConnectorState {
             has_history,
             incarnation: self.incarnation,
             uses: version,
-            reads: version::LARGE_TRANSACTIONS,
+            reads: version::SNAPSHOT_WINDOW,
         }
     }
 

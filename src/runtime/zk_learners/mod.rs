@@ -14,7 +14,6 @@ use crate::lifecycle::AbortOnPanic;
 use crate::lifecycle::{LifecycleEvent, StartError};
 use crate::os::listener::{ListenError, TcpListenSocket};
 use crate::peer::links::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
-use crate::progress::LoadProgress;
 use falconer_core::conn_id::ConnId;
 use falconer_core::pipeline::{ClockReading, CoreControl};
 use falconer_core::tree::TreeView;
@@ -101,7 +100,6 @@ pub(crate) struct ZkLearnerThreadArgs {
     pub first_view: mpsc::Receiver<Arc<TreeView>>,
     pub boot: u32,
     pub config: Arc<Config>,
-    pub progress: Arc<LoadProgress>,
     pub milestones: mpsc::Sender<LifecycleEvent>,
 }
 
@@ -126,10 +124,10 @@ struct ZkLearnerDriver {
 pub(crate) fn spawn(args: ZkLearnerThreadArgs) -> Result<JoinHandle<()>, StartError> {
     let run = move || {
         let _abort = AbortOnPanic;
-        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, progress, milestones } = args;
+        let ZkLearnerThreadArgs { ends, listeners, first_view, boot, config, milestones } = args;
         // The core that failed to load the tree reports the error.
         let Ok(view) = first_view.recv() else { return };
-        progress.has_loaded(ends.server.now().ms);
+        ends.server.progress.has_loaded(ends.server.now().ms);
         // The main thread receives this unless another core has already failed.
         let _ = milestones.send(LifecycleEvent::Loaded);
         match ZkLearnerDriver::new(ends, listeners, view, boot, &config) {

@@ -45,9 +45,10 @@ impl World {
         machine.process.as_ref().map_or(machine.reads, |process| process.reads)
     }
 
-    /// Returns the version that `server` advertises in its handshake.
+    /// Returns the version that `server` advertises in its handshake. In one plan of four, snapshots are sent as by release 0.3.0.
     pub(super) fn link_version(&self, server: u16) -> u16 {
-        if self.reads(server) == version::NEWEST { version::LINK_EXTENSIONS } else { self.reads(server) }
+        let extended = if self.plan.seed.is_multiple_of(4) { version::LINK_EXTENSIONS } else { version::SNAPSHOT_WINDOW };
+        if self.reads(server) == version::NEWEST { extended } else { self.reads(server) }
     }
 
     /// Returns the protocol version that `server` has persisted for its ensemble, or the oldest if it is down.

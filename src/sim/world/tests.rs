@@ -6,6 +6,7 @@ use crate::plan::WorkloadFocus;
 /// Rare code paths that the test's seeds must reach.
 const RARE: &[&str] = &[
     "apply stage returns the tree",
+    "peer snapshot loaded while it arrived",
     "write validated against a shard's lookup",
     "batch replicated before the leader logs it",
     "clients of a deposed leader wait for the next leader",

@@ -137,7 +137,7 @@ fn reach(config: LogConfig, lags: bool) -> u32 {
     }
     let base = journal.log_base();
     assert_eq!(feed::read(&disk, &journal.reader_map(), base, usize::MAX).unwrap().last().unwrap().position(), ends[ends.len() - 1]);
-    assert!(journal.superblock().slots <= config.slots_for_peers.max(config.slots + 2), "within the budget");
+    assert!(journal.superblock().slots <= config.slots_for_peers + config.slots + 2, "within the budget");
     base.zxid.counter()
 }
 
@@ -175,6 +175,23 @@ fn the_log_reaches_back_to_the_snapshot_before_the_newest() {
     assert!(tries > 5 && with_room == tries, "{with_room} of {tries}");
     let (tries, without) = starts(0);
     assert!(without < tries, "{without} of {tries}: the fallback must depend on the extra slots");
+}
+
+#[test]
+fn a_start_scans_few_segments_before_the_snapshot_and_keeps_the_others() {
+    let (disk, config) = (SimDisk::new(1), LogConfig { slots: 12, ..CONFIG });
+    let (mut journal, ends) = log(&disk, log_model::SEGMENT_BYTES, config, 70, 5000);
+    journal.snapshot_started();
+    let pointer = log_model::write_snapshot(&disk, ends[70]).unwrap();
+    run(&disk, &mut journal, |journal, out| journal.snapshot_written(Ok(pointer), 0, out));
+    assert_eq!(recovery::inspect(&disk).unwrap().positions(), ends);
+    let found = recovery::open(&disk).unwrap();
+    assert_eq!(found.positions(), &ends[35..]);
+    let map = Journal::new(&found, config, 2).reader_map();
+    for index in (0..70).chain([5, 3, 4]) {
+        assert_eq!(feed::read(&disk, &map, ends[index], 1).unwrap()[0].position(), ends[index + 1]);
+    }
+    assert!(map.segments[0].seek(ends[5].zxid).after == ends[5], "the next read starts where the last one stopped");
 }
 
 #[test]

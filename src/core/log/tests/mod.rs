@@ -7,6 +7,7 @@ mod follower;
 mod growth;
 mod repair;
 mod replication;
+mod room;
 mod space;
 mod staleness;
 mod superblock;

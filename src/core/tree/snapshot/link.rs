@@ -1,6 +1,6 @@
 //! Makes a tree of the nodes that a snapshot has stored: builds the child lists, subtree totals, path index and digest.
 //!
-//! Only `siblings` reads every node, on any number of threads. The steps here read parents and compact arrays.
+//! Only `siblings` reads every node. That and the sorting of the index run on any number of threads. The steps here read parents and compact arrays.
 
 use super::load::LoadResult;
 use super::siblings::{self, Family, LoadJob, SiblingSummary};
@@ -13,6 +13,10 @@ use crate::tree::ordered::HeapBTree;
 use crate::tree::owner::NodeOwner;
 use crate::tree::path::HashedPath;
 use falconer_wire::zxid::Zxid;
+
+/// The index entries are sorted in at most this many jobs, and a job of this size is not split.
+const SORTED_PARTS_MAX: usize = 16;
+const SORTED_PART_ENTRIES: usize = if cfg!(test) { 5 } else { 1 << 16 };
 
 const NOT_CONNECTED: &str = "nodes are not connected to the root";
 const SAME_SLOT: &str = "two nodes have the same slot";
@@ -29,6 +33,8 @@ struct UnlinkedNode {
 pub(super) struct UnlinkedNodes {
     /// Node numbers by slot, for the nodes that have or had children.
     numbers: IdMap<u32, u32>,
+    /// The last slot that was looked up there, with its number. Siblings usually arrive together.
+    recent: Option<(u32, u32)>,
     has_root: bool,
     /// Every node but the root.
     nodes: Vec<UnlinkedNode>,
@@ -48,8 +54,12 @@ impl UnlinkedNodes {
 
     /// Returns the number for the node in `slot`. The first call assigns it, with a record that has no node yet.
     pub(super) fn number_of(&mut self, state: &mut TreeState, slot: u32) -> u32 {
+        if let Some((_, number)) = self.recent.filter(|(recent, _)| *recent == slot) {
+            return number;
+        }
         let (heap, root) = state.parts();
-        *self.numbers.entry(slot).or_insert_with(|| root.nodes.add_extra(heap, HeapHandle::NONE, &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT)))
+        let assign = || root.nodes.add_extra(heap, HeapHandle::NONE, &NodeHeader::of(Zxid::ZERO, 0, 0, ROOT));
+        self.recent.insert((slot, *self.numbers.entry(slot).or_insert_with(assign))).1
     }
 
     /// Like [`UnlinkedNodes::number_of`], for the node itself. The caller must enter it in the record.
@@ -66,7 +76,7 @@ impl UnlinkedNodes {
     }
 
     /// Links and indexes all nodes. `run_all`: see [`super::SnapshotLoader::finish_with`].
-    pub(super) fn link(self, state: &mut TreeState, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
+    pub(super) fn link(self, state: &mut TreeState, run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) -> LoadResult<()> {
         if !self.has_root {
             return Err("root node is missing");
         }
@@ -75,14 +85,16 @@ impl UnlinkedNodes {
         let bottom_up = order_bottom_up(state, &families)?;
         let (root_entry, of_root) = siblings::summarize_root(state);
         entries.push(root_entry);
-        let summaries = siblings::summarize(state, &families, &mut entries, run_all).ok_or("two nodes have the same path")?;
+        let summaries = siblings::summarize(state, &families, &mut entries, &mut *run_all).ok_or("two nodes have the same path")?;
         std::iter::once(of_root).chain(summaries).try_for_each(|summary| add_summary(state, summary))?;
         let (heap, root) = state.parts();
         for number in bottom_up.into_iter().filter(|number| *number != ROOT) {
             let NodeExtra { below, parent, .. } = root.nodes.extra(heap.mem(), number).expect("a parent has a number");
             root.nodes.change_extra(heap, parent, |extra| extra.below = extra.below.plus(below));
         }
-        root.nodes.index_all(heap, entries);
+        sort_entries(&mut entries, run_all);
+        root.nodes.index_all(heap, &entries);
+        drop(entries);
         for family in families.iter().filter(|family| family.count >= BUSY_PARENT_CHANGES as usize) {
             let (node, path) = (record(state, family.parent).node, state.numbered(family.parent).path());
             state.view.root.nodes.store_path(&mut state.heap, node, &path);
@@ -135,6 +147,27 @@ fn record(state: &TreeState, number: u32) -> NodeExtra {
     state.view.root.nodes.extra(state.heap.mem(), number).expect("the number is assigned")
 }
 
+/// Sorts the entries of the path index. Their top bits are a hash, so splitting by them gives parts of about equal size.
+fn sort_entries(entries: &mut [u64], run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) {
+    let (mut parts, mut bit) = (vec![entries], 1u64 << 63);
+    while parts.len() < SORTED_PARTS_MAX && parts[0].len() > SORTED_PART_ENTRIES {
+        parts = parts.into_iter().flat_map(|part| split_by_bit(part, bit)).collect();
+        bit >>= 1;
+    }
+    run_all(parts.into_iter().map(|part| -> LoadJob<'_> { Box::new(|| part.sort_unstable()) }).collect());
+}
+
+/// Returns the entries without `bit`, and those with it. Has no branch that depends on them.
+fn split_by_bit(entries: &mut [u64], bit: u64) -> [&mut [u64]; 2] {
+    let mut low = 0;
+    for at in 0..entries.len() {
+        let is_low = entries[at] & bit == 0;
+        entries.swap(low, at);
+        low += usize::from(is_low);
+    }
+    entries.split_at_mut(low).into()
+}
+
 /// Returns the numbers of all parents, each before its own parent. Fails if they form a cycle.
 fn order_bottom_up(state: &TreeState, families: &[Family]) -> LoadResult<Vec<u32>> {
     let above = |number: u32| (number != ROOT).then(|| record(state, number).parent);
@@ -157,7 +190,8 @@ fn add_summary(state: &mut TreeState, summary: SiblingSummary) -> LoadResult<()>
     state.long_data.extend(summary.long_data);
     let (heap, root) = state.parts();
     root.data_bytes += summary.bytes;
-    let mut names = summary.names.split(|byte| *byte == b'/');
+    let mut start = 0;
+    let mut names = memchr::memchr_iter(b'/', &summary.names).map(|end| &summary.names[std::mem::replace(&mut start, end + 1)..end]);
     for (parent, below) in summary.children {
         let children = HeapBTree::of_sorted(heap, names.by_ref().take(below.nodes as usize));
         root.nodes.change_extra(heap, parent, |extra| (extra.children, extra.below) = (children, below));

@@ -3,7 +3,7 @@
 //! The input is untrusted: a malformed snapshot produces an error with the record's offset, never a panic.
 
 use super::link::UnlinkedNodes;
-use super::siblings::LoadJob;
+use super::siblings::{JobRunner, LoadJob, run_in_order};
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
 use crate::tree::block::{NONE, NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
@@ -169,7 +169,7 @@ impl SnapshotLoader {
         if slot >= SLOTS_MAX || parent >= SLOTS_MAX {
             return Err("node slot is out of range");
         }
-        if (slot == ROOT) != name.is_empty() || (slot == ROOT) != (slot == parent) || name.contains('/') {
+        if (slot == ROOT) != name.is_empty() || (slot == ROOT) != (slot == parent) || path::last_slash(name.as_bytes()).is_some() {
             return Err("invalid node name");
         }
         if !self.state.acls.contains(AclId(acl)) || czxid.max(mzxid).max(pzxid) > zxid {
@@ -219,11 +219,25 @@ impl SnapshotLoader {
 
     /// Links and indexes all nodes, and returns the state at the snapshot's zxid.
     pub fn finish(self) -> Result<TreeState, SnapshotLoadError> {
-        self.finish_with(|jobs| jobs.into_iter().for_each(|job| job()))
+        self.finish_on(run_in_order)
     }
 
     /// Like [`SnapshotLoader::finish`]. `run_all` must run every job, in any order and on any threads.
-    pub fn finish_with(mut self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
+    pub fn finish_with(self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
+        let mut first = Some(run_all);
+        self.finish_by(&mut |jobs| match first.take() {
+            Some(run_all) => run_all(jobs),
+            None => run_in_order(jobs),
+        })
+    }
+
+    /// Like [`SnapshotLoader::finish_with`], but more steps run as jobs.
+    #[doc(hidden)]
+    pub fn finish_on(self, mut run_all: JobRunner) -> Result<TreeState, SnapshotLoadError> {
+        self.finish_by(&mut run_all)
+    }
+
+    fn finish_by(mut self, run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) -> Result<TreeState, SnapshotLoadError> {
         if let Some(bad) = self.error {
             return Err(bad);
         }
@@ -231,7 +245,7 @@ impl SnapshotLoader {
         Ok(self.state)
     }
 
-    fn complete(&mut self, run_all: impl FnOnce(Vec<LoadJob<'_>>)) -> LoadResult<()> {
+    fn complete(&mut self, run_all: &mut dyn FnMut(Vec<LoadJob<'_>>)) -> LoadResult<()> {
         let (Some(zxid), Some(end)) = (self.zxid, self.end.take()) else { return Err("end record is missing") };
         if self.nodes.len() as u64 != end.nodes || self.state.session_count() as u64 != end.sessions {
             return Err("node or session count does not match the end record");

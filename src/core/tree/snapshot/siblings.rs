@@ -1,7 +1,7 @@
 //! The pass over all nodes of a snapshot: sorts the children of each parent, and computes everything that depends on their paths.
 //!
-//! A snapshot lists nodes in hash order, so siblings are scattered over the whole heap, and reading them takes most of the load time. The
-//! pass therefore prefetches, and only reads the tree, so that the caller can run its jobs on several threads.
+//! The pass only reads the tree, so that the caller can run its jobs on several threads. It prefetches, because snapshots of release 0.3.0
+//! and earlier list nodes in hash order, which scatters siblings over the whole heap.
 
 use crate::tree::block::NodeBlock;
 use crate::tree::heap::{HeapHandle, HeapRef};
@@ -20,6 +20,13 @@ const NODES_PER_JOB: usize = if cfg!(test) { 5 } else { 1 << 16 };
 
 /// A unit of work that is independent of all others in its list.
 pub type LoadJob<'a> = Box<dyn FnOnce() + Send + 'a>;
+
+/// Runs every job, in any order and on any threads.
+pub type JobRunner = fn(Vec<LoadJob<'_>>);
+
+pub(crate) fn run_in_order(jobs: Vec<LoadJob<'_>>) {
+    jobs.into_iter().for_each(|job| job());
+}
 
 /// The number of a parent, and how many children it has.
 pub(super) struct Family {
@@ -131,6 +138,11 @@ impl SiblingSummary {
 fn sort_by_name(mem: HeapRef<'_>, siblings: &[u64], sorted: &mut Vec<(u64, HeapHandle)>) -> bool {
     let name = |node: HeapHandle| NodeBlock::at(mem, node).name_bytes();
     let nodes = || prefetched(mem, siblings, NAME_LINES, |bits| HeapHandle::of(*bits));
+    sorted.clear();
+    if nodes().map(name).is_sorted_by(|one, next| one < next) {
+        sorted.extend(siblings.iter().map(|bits| (0, HeapHandle::of(*bits))));
+        return true;
+    }
     let first = name(HeapHandle::of(siblings[0]));
     let mut shared = first.len();
     for node in nodes() {
@@ -139,7 +151,6 @@ fn sort_by_name(mem: HeapRef<'_>, siblings: &[u64], sorted: &mut Vec<(u64, HeapH
             break;
         }
     }
-    sorted.clear();
     sorted.extend(nodes().map(|node| (sort_key(&name(node)[shared..]), node)));
     sorted.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| name(*one).cmp(name(*other))));
     sorted.windows(2).all(|pair| pair[0].0 != pair[1].0 || name(pair[0].1) != name(pair[1].1))

@@ -109,7 +109,7 @@ where
 impl Route {
     async fn serve(self, state: Arc<HttpState>, request: Request) -> Response {
         if state.is_recovering() && self.path != LIVENESS_PATH {
-            return HttpResponse::text(503, "loading data: verifying the log\n").into_response();
+            return HttpResponse::text(503, state.server.progress.describe().unwrap_or_else(|| "starting".into()) + "\n").into_response();
         }
         let connection = request.extensions().get::<Arc<Connection>>().expect("the listener adds the connection").clone();
         let call = match Call::admit(state, &connection, self.right, request).await {

@@ -178,6 +178,7 @@ impl PipelineDriver {
     pub(crate) fn order(&mut self, ring: &mut IoRing, now: ClockReading) {
         self.reclaim();
         self.pipeline.set_reserve_in_use(self.disk.is_reserve_in_use());
+        self.pipeline.set_disk_room(self.disk.room());
         self.pipeline.run_iteration(&mut PendingInputs { peers: self.peers.as_mut(), submits: &mut self.submits }, now);
         self.apply_effects(ring);
         self.publish_to_cores(ring);

@@ -102,7 +102,7 @@ impl DiskReserve {
     }
 
     /// If the file system does not report its free space, the allocation decides. Space without free inodes does not count.
-    fn free_bytes(&self) -> u64 {
+    pub(super) fn free_bytes(&self) -> u64 {
         if rustix::fs::statvfs(&self.dir).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail < 2 * PIECES as u64) {
             return 0;
         }

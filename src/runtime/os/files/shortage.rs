@@ -3,6 +3,7 @@
 
 use super::FileDisk;
 use super::reserve::DiskReserve;
+use falconer_core::log::DiskRoom;
 use falconer_core::log::disk::Errno;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -29,15 +30,26 @@ impl FileDisk {
         let mut dirs = vec![&self.data_dir, &self.log_dir];
         dirs.dedup_by_key(|dir| fs::metadata(dir).map(|metadata| metadata.dev()).ok());
         self.reserves.get_or_init(|| dirs.into_iter().map(|dir| DiskReserve::new(dir, reserve_bytes)).collect());
+        self.measure_room();
         let disk = Arc::downgrade(self);
         let refill = move || {
             while let Some(disk) = disk.upgrade() {
                 disk.reserves().iter().for_each(DiskReserve::refill);
+                disk.measure_room();
                 drop(disk);
                 thread::sleep(REFILL_EVERY);
             }
         };
         thread::Builder::new().name("reserve".into()).spawn(refill).map(drop)
+    }
+
+    /// Updates [`FileDisk::room`]. May block.
+    pub(crate) fn measure_room(&self) {
+        self.free_bytes.store(self.reserves().last().map_or(u64::MAX, DiskReserve::free_bytes), Ordering::Relaxed);
+    }
+
+    pub(crate) fn room(&self) -> DiskRoom {
+        DiskRoom { free_bytes: self.free_bytes.load(Ordering::Relaxed), holds_snapshots: self.reserves().len() == 1 }
     }
 
     /// Returns whether a disk is so full that its reserve has been drawn on.

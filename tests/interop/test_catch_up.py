@@ -1,0 +1,116 @@
+"""A follower that lags: what its snapshot transfer survives, and what its absence may cost the other servers."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+
+import pytest
+import servers
+import wire
+from release import succeed
+from sessions import end, kazoo_client
+from slow_links import SlowEnsemble, Speed
+
+pytestmark = pytest.mark.falconer_only("its own files and peer protocol")
+
+NODE_BYTES = 500_000
+OLD_BINARY = os.environ.get("FALCONER_OTHER_BIN")
+
+
+@pytest.fixture
+def stack():
+    with contextlib.ExitStack() as cleanups:
+        yield cleanups
+
+
+def connect(stack, server):
+    client = kazoo_client(server, timeout_s=30)
+    stack.callback(end, client)
+    return client
+
+
+def create_nodes(client, count, data):
+    for number in range(count):
+        client.create(f"/n{number}", data)
+
+
+def mount_tmpfs(stack, directory, size_mb):
+    if os.geteuid() != 0 or subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size_mb * 10**6}", "tmpfs", directory]).returncode:
+        pytest.skip("cannot mount a small file system")
+    stack.callback(subprocess.run, ["umount", "-l", directory], check=True)
+
+
+@pytest.mark.time_limit(180)
+@pytest.mark.may_skip("needs the privilege to mount")
+def test_a_stopped_follower_does_not_fill_the_small_disks_of_the_others(stack):
+    ensemble = servers.Ensemble(3, servers.QUICK | {"syncLimit": 40})
+    stack.callback(ensemble.remove)
+    for number, server in enumerate(ensemble.servers, 1):
+        mount_tmpfs(stack, server.data_dir, 660)
+        (server.data_dir / "myid").write_text(f"{number}\n")
+    leader = ensemble.start().leader()
+    client, count = connect(stack, leader), 160
+    create_nodes(client, count, bytes(NODE_BYTES))
+    stopped = next(server for server in ensemble.servers if server is not leader)
+    stopped.kill()
+    for number in range(2000):
+        client.set(f"/n{number % count}", b"%0*d" % (NODE_BYTES, number))
+    ensemble.wait_until_serving(stopped.spawn())
+    assert connect(stack, stopped).get(f"/n{1999 % count}")[0].lstrip(b"0") == b"1999"
+    client.create("/late", bytes(NODE_BYTES))
+
+
+def restored_ensemble(stack, make_server, data):
+    """Returns stopped servers whose log starts at a snapshot of 40 MB."""
+    source, ensemble = make_server({"admin.serverPort": 0}).start(), SlowEnsemble(3, Speed(), {})
+    stack.callback(ensemble.remove)
+    create_nodes(connect(stack, source), 80, data)
+    succeed("backup", source.home / "backup", "--server", source.hosts)
+    for number, server in enumerate(ensemble.servers, 1):
+        succeed("restore", source.home / "backup", server.write_config(server.settings), "--id", number)
+    return ensemble
+
+
+def run_old_release(server):
+    command = server.falconer_command()
+    server.falconer_command = lambda: [OLD_BINARY, *command[1:]]
+
+
+@pytest.mark.time_limit(120)
+@pytest.mark.may_skip("the cases with an older release belong to .ci/long")
+@pytest.mark.parametrize("old", [None, "sender", "receiver"])
+def test_a_snapshot_transfer_resumes_after_a_broken_link(stack, make_server, old):
+    if old and not OLD_BINARY:
+        pytest.skip("needs FALCONER_OTHER_BIN")
+    data = os.urandom(NODE_BYTES)
+    ensemble = restored_ensemble(stack, make_server, data)
+    for server in ensemble.servers if old == "sender" else []:
+        run_old_release(server)
+    leader = ensemble.start().leader()
+    empty = next(server for server in ensemble.servers if server is not leader)
+    empty.kill()
+    myid = (empty.data_dir / "myid").read_text()
+    shutil.rmtree(empty.data_dir)
+    empty.data_dir.mkdir()
+    (empty.data_dir / "myid").write_text(myid)
+    vars(empty).pop("falconer_command", None)
+    if old == "receiver":
+        run_old_release(empty)
+    ensemble.speed.mbit_per_s, ensemble.speed.round_trip_ms = 100, 25
+    empty.spawn()
+    wire.eventually(lambda: any(path.stat().st_size > 30e6 for path in empty.data_dir.glob("snapshot.*")))
+    for proxy in ensemble.proxies:
+        proxy.disconnect()
+    ensemble.wait_until_serving(empty)
+    assert connect(stack, empty).get("/n79")[0] == data
+    assert 40e6 < sum(proxy.forwarded_bytes for proxy in ensemble.proxies) < 60e6
+
+
+def test_an_explicit_log_limit_starts_snapshots_of_a_tree_that_is_larger(stack, make_server):
+    server = make_server(servers.QUICK | {"snapSizeLimitInKb": 2048}).start()
+    client = connect(stack, server)
+    create_nodes(client, 60, bytes(NODE_BYTES))
+    for _ in range(3):
+        zxids = [client.set("/n0", bytes(NODE_BYTES)).mzxid for _ in range(10)]
+        wire.eventually(lambda first=zxids[0]: max(server.data_dir.glob("snapshot.*")).name >= f"snapshot.{first:016x}")
