@@ -263,6 +263,20 @@ pub struct Batch {
     header: BatchHeader,
 }
 
+#[doc(hidden)]
+impl Clone for Batch {
+    fn clone(&self) -> Batch {
+        self.copy(AlignedBuf::with_capacity(self.frame().len()))
+    }
+}
+
+#[doc(hidden)]
+impl std::fmt::Debug for Batch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Batch({:x?})", self.position())
+    }
+}
+
 impl Batch {
     /// Validates a batch from disk or from a peer: the header, the chain hash, the offset table and every transaction. `buf` starts with
     /// the 64-byte local header.

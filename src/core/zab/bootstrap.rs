@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How many election timeouts a server that is a quorum by itself waits for a listed server to connect.
 const CONNECT_TIMEOUTS: u64 = 7;
 
+#[derive(Clone, Debug)]
 pub(super) struct BootstrapGuard {
     /// The time of the first tick.
     started_ms: Option<u64>,
@@ -82,15 +83,8 @@ impl BootstrapGuard {
             && (cx.voters.is_unanimous(responds) || self.wrote_own_log && cx.voters.is_quorum(responds))
     }
 
-    /// Explains to an operator why this empty server does not bootstrap, if a peer's history is the reason.
-    pub(super) fn no_bootstrap_reason(&self) -> Option<String> {
-        let peers: Vec<String> = self.peers_with_history.iter().map(u16::to_string).collect();
-        (!peers.is_empty()).then(|| {
-            format!(
-                "this server is empty, but other servers have data: {}. It joins them when they have a \
-                 leader. To start a new ensemble instead, stop them and restart this server",
-                peers.join(", ")
-            )
-        })
+    /// Returns the servers that have a history, and whose votes a bootstrap does not need.
+    pub(super) fn peers_with_history(&self) -> Vec<u16> {
+        self.peers_with_history.iter().copied().collect()
     }
 }

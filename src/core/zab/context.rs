@@ -21,6 +21,7 @@ use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
+#[derive(Clone, Debug)]
 pub(super) struct ZabContext {
     pub config: ZabConfig,
     pub now_ms: u64,
@@ -31,7 +32,7 @@ pub(super) struct ZabContext {
     pub conflict: Option<HistoryConflict>,
     /// This server is shutting down and ignores its peers.
     pub has_left: bool,
-    rng: u64,
+    pub rng: u64,
 
     // The disk.
     pub disk: DiskIdentity,
@@ -44,7 +45,7 @@ pub(super) struct ZabContext {
     pub finding_for: BTreeSet<u16>,
     /// The start of the last promise write.
     promising_since_ms: u64,
-    last_read_token: u64,
+    pub last_read_token: u64,
 
     // Elections.
     pub bootstrap: BootstrapGuard,

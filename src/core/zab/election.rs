@@ -1,16 +1,19 @@
 //! Leader election. A pre-vote round promises nothing, so an isolated server cannot disrupt a live leader; then one durable promise per
 //! epoch decides. Among equal logs the highest id goes first. A server campaigns only when its log and promise are durable.
 //!
-//! This file holds the voter's side, which applies in every role. `looking` collects pre-votes, and `candidate` collects votes.
+//! This file holds the voter's side, which applies in every role. `looking` collects pre-votes, `tally` judges them, and `candidate` collects
+//! votes.
 
 mod candidate;
 mod looking;
+mod tally;
 
 pub(super) use candidate::{Campaign, CandidateState};
 pub(super) use looking::LookingState;
 
 use super::context::ZabContext;
 use super::message::{EpochKind, PeerMessage};
+use super::restart::RestartBlock;
 use super::role::ZabRole;
 use super::watermarks::DiskState;
 use crate::log::EpochPromise;
@@ -23,6 +26,7 @@ const EPOCHS_MISSED_MAX: u64 = 1 << 20;
 
 /// Bounds the epochs that peers may claim, so that a faulty peer cannot exhaust them. The bound grows with time, so a server that
 /// missed more than `EPOCHS_MISSED_MAX` elections is only delayed, not locked out.
+#[derive(Clone, Debug)]
 pub(super) struct EpochLimit {
     /// The epoch promised at startup.
     pub from: u32,
@@ -80,7 +84,27 @@ impl EpochVote {
     }
 }
 
+/// Why a server does not vote for a candidate, which may be the server itself.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Rejection {
+    /// The candidate is no voter, and its membership is older than this server's.
+    NotVoter,
+    /// Both logs end at the same zxid, with different chain hashes.
+    DivergedLog,
+    ShorterLog,
+    /// The candidate would start a new history, although one is known to exist.
+    IgnoresHistory,
+    /// The candidate's log ends below a watermark, so it lacks committed writes.
+    BelowWatermark,
+    RollbackProtection(RestartBlock),
+    /// This server leads, or has recently heard from another leader.
+    HasLeader,
+    /// This server or the holder of its pre-vote lease goes first. Applies only to pre-votes.
+    Outranked,
+}
+
 /// A granted pre-vote. Until its holder has had time to campaign, candidates that rank lower by (last zxid, server id) are rejected.
+#[derive(Clone, Debug)]
 pub(super) struct PreVoteLease {
     to: (Zxid, u16),
     until_ms: u64,
@@ -103,28 +127,32 @@ impl ZabRole {
             return leader.invite(cx, peer);
         }
         cx.notify_if_behind(peer, last.zxid);
-        let granted = self.would_vote(cx, peer, last, members) && self.yields_to(cx, peer, last);
-        if !granted {
+        let verdict = self.check_vote(cx, peer, last, members).and_then(|()| self.check_priority(cx, peer, last));
+        if let Err(rejection) = verdict {
+            tracing::debug!(peer, ?rejection, "rejected a pre-vote");
             self.on_pre_vote_denied(cx, peer, last.zxid);
         }
+        let granted = verdict.is_ok();
         let PreVoteResponse { member, bootstraps, cluster, promised, last, .. } = cx.own_pre_vote();
         cx.outbox.send(peer, &PeerMessage::PreVoteReply { round, granted, member, founds: bootstraps, cluster, promised, last });
     }
 
-    /// Whether this server would vote for `peer`: the peer's log is not shorter, and no leader is alive.
-    fn would_vote(&self, cx: &ZabContext, peer: u16, last: LogPosition, members: Zxid) -> bool {
+    /// Checks whether this server would vote for `peer`: the peer is eligible, and no leader is alive.
+    fn check_vote(&self, cx: &ZabContext, peer: u16, last: LogPosition, members: Zxid) -> Result<(), Rejection> {
+        cx.check_candidate(peer, last, members)?;
         let has_leader =
             self.is_leader() || self.follower().is_some_and(|follower| follower.leader != peer && !follower.suspects_leader(cx));
-        cx.is_eligible(peer, last, members) && !has_leader
+        if has_leader { Err(Rejection::HasLeader) } else { Ok(()) }
     }
 
-    /// Whether `peer`, whose log is not shorter than ours, has priority; if so, grants it the pre-vote lease.
-    fn yields_to(&mut self, cx: &mut ZabContext, peer: u16, last: LogPosition) -> bool {
-        match self {
+    /// Checks whether `peer`, which is eligible, has priority; if so, grants it the pre-vote lease.
+    fn check_priority(&mut self, cx: &mut ZabContext, peer: u16, last: LogPosition) -> Result<(), Rejection> {
+        let yields = match self {
             ZabRole::Looking(looking) => looking.yields_to(cx, peer, last.zxid),
             ZabRole::Candidate(_) | ZabRole::Leader(_) => false,
             ZabRole::Follower(_) | ZabRole::Repairing(_) => cx.grant_lease(peer, last.zxid).is_some(),
-        }
+        };
+        if yields { Ok(()) } else { Err(Rejection::Outranked) }
     }
 
     /// If the leader seems lost here too, this server campaigns instead of a peer with a shorter log.
@@ -166,7 +194,7 @@ impl ZabRole {
         }
         let EpochPromise { epoch: promised, to, member, cluster: own_cluster, .. } = cx.disk.promise();
         let may_promise = epoch > promised || epoch == promised && (to == u64::from(peer) || mutant!(VotesTwice));
-        let votes = || may_promise && self.would_vote(cx, peer, last, members);
+        let votes = || may_promise && self.check_vote(cx, peer, last, members).is_ok();
         let granted = match term {
             EpochKind::Established => epoch >= promised && (cluster == own_cluster || cx.is_empty()),
             EpochKind::Bootstrap => cx.may_bootstrap_with(peer, last) && votes(),
@@ -243,13 +271,16 @@ impl ZabContext {
         self.voters.is_voter(peer) || members > self.voters.version() || is_leaving
     }
 
-    /// Whether a log that ends at `last` can hold every committed write, as far as this server knows.
-    fn may_hold_all_commits(&self, last: Zxid) -> bool {
-        last >= self.watermarks.highest() && self.restart.permits(last)
+    /// Checks that a log that ends at `last` can hold every committed write, as far as this server knows.
+    fn check_log(&self, last: Zxid) -> Result<(), Rejection> {
+        if last < self.watermarks.highest() {
+            return Err(Rejection::BelowWatermark);
+        }
+        self.restart.check(last).map_err(Rejection::RollbackProtection)
     }
 
-    /// Whether `peer` may lead with a log that ends at `last`.
-    fn is_eligible(&self, peer: u16, last: LogPosition, members: Zxid) -> bool {
+    /// Checks that `peer` may lead with a log that ends at `last`.
+    fn check_candidate(&self, peer: u16, last: LogPosition, members: Zxid) -> Result<(), Rejection> {
         let fork = last.zxid == self.log.durable().zxid && last.chain != self.log.durable().chain;
         if fork {
             tracing::error!(peer, zxid = %last.zxid, "log diverges from the peer's at this zxid; one log is corrupt");
@@ -261,9 +292,14 @@ impl ZabContext {
             () if !self.is_voter() => self.log.durable().zxid.min(self.voters.settled_since()),
             () => self.log.durable().zxid,
         };
-        let as_long = last.zxid >= ours || mutant!(VotesForShorterHistory);
-        let forgets = (last.zxid == Zxid::ZERO || members == Zxid::ZERO && !self.disk.is_member()) && self.knows_of_history();
-        self.may_lead(peer, members) && !fork && as_long && !forgets && self.may_hold_all_commits(last.zxid)
+        let starts_anew = last.zxid == Zxid::ZERO || members == Zxid::ZERO && !self.disk.is_member();
+        match () {
+            () if !self.may_lead(peer, members) => Err(Rejection::NotVoter),
+            () if fork => Err(Rejection::DivergedLog),
+            () if last.zxid < ours && !mutant!(VotesForShorterHistory) => Err(Rejection::ShorterLog),
+            () if starts_anew && self.knows_of_history() => Err(Rejection::IgnoresHistory),
+            () => self.check_log(last.zxid),
+        }
     }
 
     /// Whether the pre-vote lease is held by a server that ranks above `peer`.

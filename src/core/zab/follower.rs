@@ -34,27 +34,28 @@ enum FollowerStage {
     Active,
 }
 
+#[derive(Clone, Debug)]
 pub(super) struct FollowerState {
     pub epoch: u32,
     pub leader: u16,
     /// The server that replicates to us: the leader or, for an observer, a relay. [`NO_SERVER`] if not chosen yet.
     source: u16,
     /// Identifies this sync attempt. Messages for an earlier attempt refer to an older log.
-    attempt: u64,
+    pub attempt: u64,
     stage: FollowerStage,
     /// The leader's commit zxid, which may be ahead of our log.
     leader_commit: Zxid,
-    round: u64,
+    pub round: u64,
     /// Time of the last sign of life from the source.
-    received_ms: u64,
+    pub received_ms: u64,
     /// Set while the leader is overdue.
-    poll: Option<LeaderPoll>,
+    pub poll: Option<LeaderPoll>,
     /// The start of this sync attempt, or once the promise is durable the time of our `AckEpoch`.
     requested_ms: u64,
     /// Time of the last `Ack`.
     acked_ms: u64,
     /// Time of the last progress in catching up.
-    progress_ms: u64,
+    pub progress_ms: u64,
     ack_due: bool,
     /// The leader's (e,0) is committed here.
     serving: bool,

@@ -6,6 +6,7 @@ use super::ZabStartState;
 use crate::log::EpochPromise;
 use falconer_wire::zxid::Zxid;
 
+#[derive(Clone, Debug)]
 pub(super) struct DiskIdentity {
     id: u128,
     /// The durable promise.

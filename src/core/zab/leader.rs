@@ -27,6 +27,7 @@ const ROUNDS_KEPT: usize = 512;
 /// few epochs more, and can follow again only after the leader moves past them. The limit keeps non-voters from exhausting epochs.
 const NON_VOTER_EPOCH_LEAD_MAX: u32 = 16;
 
+#[derive(Clone, Debug)]
 pub(super) struct LeaderState {
     pub epoch: u32,
     pub learners: Learners,
@@ -35,9 +36,9 @@ pub(super) struct LeaderState {
     established: bool,
     renew_to: Option<u32>,
     /// A sample of the heartbeat rounds, with their send times.
-    rounds: VecDeque<(u64, u64)>,
+    pub rounds: VecDeque<(u64, u64)>,
     beat_wanted: bool,
-    next_beat_ms: u64,
+    pub next_beat_ms: u64,
     /// How long a quorum had been silent at the last tick.
     quorum_silent_ms: u64,
     /// Start of a leadership transfer. Proposals pause so that a successor can catch up.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 /// A learner gets an extra second for each this many bytes of the batch that it is receiving: the speed of a 256 kbit/s link.
 const SLOWEST_BYTES_PER_S: usize = 32 << 10;
 
+#[derive(Clone, Debug)]
 enum LearnerStage {
     /// Receives every batch after `cursor`.
     Live,
@@ -30,6 +31,7 @@ enum LearnerStage {
 }
 
 /// Replication state of one follower or observer.
+#[derive(Clone, Debug)]
 pub(super) struct Learner {
     /// Whether its acknowledgements count towards a quorum.
     pub counts: bool,
@@ -63,6 +65,7 @@ pub(super) struct Learner {
 }
 
 /// The servers that a leader or a relay replicates to in one epoch.
+#[derive(Clone, Debug)]
 pub(super) struct Learners {
     epoch: u32,
     /// False on a relay.

@@ -24,7 +24,7 @@ pub(super) fn is_sign_of_life(message: &PeerMessage<'_>) -> bool {
 }
 
 /// A leader that this server left because it was silent.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct AbandonedLeader {
     pub server: u16,
     pub epoch: u32,
@@ -47,6 +47,7 @@ impl OwnStall {
 }
 
 /// When this server's event loop last ran, and what it has told its peers about pauses.
+#[derive(Clone, Debug)]
 pub(super) struct LoopActivity {
     /// The start of the last loop iteration, and the last heartbeat sent in place of one.
     iteration_ms: u64,

@@ -9,6 +9,7 @@ use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+#[derive(Clone, Debug)]
 pub(super) struct LogState {
     positions: Positions,
     durable: LogPosition,

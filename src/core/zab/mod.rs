@@ -1,6 +1,6 @@
 //! The replication state machine: elects the leader, replicates the log and decides what is committed. It keeps the phases and guarantees
 //! of ZAB, with simplifications: the epoch is a log record, election and discovery are one exchange, and synchronisation and broadcast are
-//! one stream. docs/internals/replication.md describes the messages, the durable state and the invariants.
+//! one stream. docs/internals/specification.md lists the state, the actions and the invariants.
 //!
 //! ```text
 //! Looking ── pre-votes ──> Candidate ── a quorum has promised ──> Leader: Establish ── (e,0) committed ──> Broadcast
@@ -17,6 +17,8 @@ mod bootstrap;
 mod config;
 mod context;
 mod election;
+#[doc(hidden)]
+pub mod explore;
 mod follower;
 mod identity;
 mod incoming;

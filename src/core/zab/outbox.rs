@@ -11,6 +11,20 @@ pub(super) struct Outbox {
     effects: VecDeque<ZabEffect>,
 }
 
+/// A state machine is copied and printed only between two inputs, when the driver has taken all effects.
+impl Clone for Outbox {
+    fn clone(&self) -> Outbox {
+        assert!(self.effects.is_empty(), "effects must not be performed twice");
+        Outbox { peers: self.peers.clone(), effects: VecDeque::new() }
+    }
+}
+
+impl std::fmt::Debug for Outbox {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Outbox").field("peers", &self.peers).field("effects", &self.effects.len()).finish()
+    }
+}
+
 impl Outbox {
     pub(super) fn on_peer_up(&mut self, peer: u16, version: u16) {
         self.peers.insert(peer, version);

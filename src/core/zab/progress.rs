@@ -4,6 +4,7 @@
 use falconer_wire::zxid::Zxid;
 
 /// Catch-up progress of one learner.
+#[derive(Clone, Debug)]
 pub(super) struct CatchUpProgress {
     /// The commit zxid that the learner must reach next.
     goal: Zxid,

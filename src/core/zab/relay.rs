@@ -16,7 +16,7 @@ pub(super) const RELAY_SEATS: usize = 8;
 pub(super) const REPORT_BEATS: u64 = 10;
 
 /// The peers known to offer relaying.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RelayOffers {
     /// The epoch of each peer's offer.
     offers: BTreeMap<u16, u32>,

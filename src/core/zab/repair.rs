@@ -18,6 +18,7 @@ use std::sync::Arc;
 const REPAIR_RESPONSE_TIMEOUTS: u64 = 10;
 
 /// State of a log repair.
+#[derive(Clone, Debug)]
 pub(super) struct LogRepair {
     range: CorruptRange,
     /// Batches received so far, last first.

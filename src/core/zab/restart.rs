@@ -10,6 +10,7 @@ use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
 
+#[derive(Clone, Debug)]
 pub(super) struct RestartGuard {
     grace: Grace,
     /// Where the log of each peer ended when it was first heard.
@@ -18,7 +19,15 @@ pub(super) struct RestartGuard {
     is_complete: bool,
 }
 
-#[derive(Clone, Copy)]
+/// Why rollback protection rejects a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum RestartBlock {
+    TooFewReports,
+    /// This peer has reported the longest log.
+    LongerLog(u16),
+}
+
+#[derive(Clone, Copy, Debug)]
 enum Grace {
     NotStarted,
     Until(u64),
@@ -36,6 +45,10 @@ impl RestartGuard {
             self.grace = Grace::Until(now_ms + length_ms);
         }
         matches!(self.grace, Grace::Until(end_ms) if now_ms < end_ms)
+    }
+
+    pub(super) fn has_started_grace_period(&self) -> bool {
+        !matches!(self.grace, Grace::NotStarted)
     }
 
     pub(super) fn end_grace_period(&mut self) {
@@ -59,19 +72,13 @@ impl RestartGuard {
         self.is_complete = self.is_complete || voters.overlaps_every_quorum(own, |peer| self.reports.contains_key(&peer));
     }
 
-    /// Whether this server may vote for a log that ends at `last`, its own included.
-    pub(super) fn permits(&self, last: Zxid) -> bool {
-        self.is_complete && self.reports.values().all(|reported| *reported <= last)
-    }
-
-    /// Explains to an operator why this server, whose log ends at `last`, does not campaign.
-    pub(super) fn no_leader_reason(&self, last: Zxid, unresponsive: &str) -> Option<String> {
-        (!self.permits(last) && !unresponsive.is_empty()).then(|| {
-            format!(
-                "replication.rollback_protection is on, and this server cannot yet rule out that its disk is an old copy; no response \
-                 from: {unresponsive}. Start those servers, or restart this one with the setting off"
-            )
-        })
+    /// Checks whether this server may vote for a log that ends at `last`, its own included.
+    pub(super) fn check(&self, last: Zxid) -> Result<(), RestartBlock> {
+        match self.reports.iter().filter(|(_, reported)| **reported > last).max_by_key(|(_, reported)| **reported) {
+            _ if !self.is_complete => Err(RestartBlock::TooFewReports),
+            Some((peer, _)) => Err(RestartBlock::LongerLog(*peer)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -95,7 +102,7 @@ mod tests {
         let cases: [(u16, &[u16], bool); 6] =
             [(1, &[], true), (2, &[2], true), (3, &[3], false), (3, &[2, 3], true), (5, &[2, 3], false), (5, &[2, 3, 4], true)];
         for (voters, peers, votes) in cases {
-            assert_eq!(after_hearing(voters, peers).permits(Zxid(9)), votes, "{peers:?} of {voters}");
+            assert_eq!(after_hearing(voters, peers).check(Zxid(9)).is_ok(), votes, "{peers:?} of {voters}");
         }
     }
 
@@ -103,15 +110,15 @@ mod tests {
     fn a_vote_requires_the_highest_zxid_that_peers_first_reported() {
         let mut guard = after_hearing(3, &[2, 3]);
         guard.on_report(2, Zxid(8), false);
-        assert!(guard.permits(Zxid(3)) && !guard.permits(Zxid(2)));
+        assert_eq!([3, 2].map(|last| guard.check(Zxid(last))), [Ok(()), Err(RestartBlock::LongerLog(3))]);
         guard.on_report(3, Zxid::ZERO, false);
-        assert!(guard.permits(Zxid(2)), "server 3 has lost its disk");
+        assert_eq!(guard.check(Zxid(2)), Ok(()), "server 3 has lost its disk");
     }
 
     #[test]
     fn a_report_from_an_established_leader_is_enough() {
         let mut guard = after_hearing(5, &[]);
         guard.on_report(2, Zxid(7), true);
-        assert!(guard.permits(Zxid(7)) && !guard.permits(Zxid(6)));
+        assert_eq!([7, 6].map(|last| guard.check(Zxid(last))), [Ok(()), Err(RestartBlock::LongerLog(2))]);
     }
 }

@@ -13,6 +13,7 @@ use super::{HistoryConflict, RoleChange, RoleStatus, ZabEffect};
 use falconer_wire::members::encode_optional_id;
 use std::collections::BTreeMap;
 
+#[derive(Clone, Debug)]
 pub(super) enum ZabRole {
     Looking(LookingState),
     Candidate(CandidateState),

@@ -18,7 +18,7 @@ const HALF_LIFE_TIMEOUTS: u64 = 16;
 const PRE_VOTES_KEPT: usize = 256;
 
 /// A measured duration that halves at regular intervals.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Decaying {
     ms: u64,
     measured_ms: u64,
@@ -45,6 +45,7 @@ pub(super) enum Silence {
     Quorum,
 }
 
+#[derive(Clone, Debug)]
 pub(super) struct Timeouts {
     heartbeat_ms: u64,
     minimum_ms: u64,

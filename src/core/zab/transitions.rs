@@ -83,6 +83,7 @@ impl fmt::Display for Cause {
     }
 }
 
+#[derive(Clone, Debug)]
 struct Transition {
     to: RoleStatus,
     is_candidate: bool,
@@ -90,7 +91,7 @@ struct Transition {
     cause: Cause,
 }
 
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Transitions {
     recent: VecDeque<Transition>,
     count: u64,

@@ -18,6 +18,7 @@ pub struct VersionedMembership {
 }
 
 /// The committed membership and the proposed one, if any.
+#[derive(Clone, Debug)]
 pub(super) struct VoterConfig {
     settled: VersionedMembership,
     /// Appended but not known to be committed.

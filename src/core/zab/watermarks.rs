@@ -36,6 +36,7 @@ pub(super) enum DiskState {
 }
 
 /// The watermark of each server id. Watermarks only rise.
+#[derive(Clone, Debug)]
 pub(super) struct AckWatermarks {
     disks: BTreeMap<u16, AckWatermark>,
     /// `Admit` records in the log that are not known to be committed, in log order.

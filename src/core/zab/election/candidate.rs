@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// What a candidate stands for.
+#[derive(Clone, Debug)]
 pub(in crate::zab) struct Campaign {
     pub epoch: u32,
     pub term: EpochKind,
@@ -22,6 +23,7 @@ pub(in crate::zab) struct Campaign {
     pub supporters: BTreeSet<u16>,
 }
 
+#[derive(Clone, Debug)]
 pub(in crate::zab) struct CandidateState {
     campaign: Campaign,
     /// Votes received so far. Each is durable on its voter.
@@ -29,8 +31,8 @@ pub(in crate::zab) struct CandidateState {
     has_requested: bool,
     started_ms: u64,
     /// Time at which to resend the vote request to voters that have not granted it. The campaign is abandoned at `until_ms`.
-    next_ms: u64,
-    until_ms: u64,
+    pub next_ms: u64,
+    pub until_ms: u64,
 }
 
 impl CandidateState {

@@ -1,21 +1,23 @@
 //! The looking role: a server without a leader holds pre-vote rounds until it may campaign, or until it accepts another server's epoch.
 
+use super::tally::{Mandate, Responses, tally};
 use super::{Campaign, PreVoteResponse};
 use crate::zab::context::ZabContext;
 use crate::zab::message::EpochKind;
 use crate::zab::role::NextRole;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+#[derive(Clone, Debug)]
 pub(in crate::zab) struct LookingState {
     /// Time of the next pre-vote round; `u64::MAX` for never.
-    next_round_ms: u64,
-    requested_ms: Option<u64>,
-    round: u64,
-    responses: BTreeMap<u16, PreVoteResponse>,
+    pub next_round_ms: u64,
+    pub requested_ms: Option<u64>,
+    pub round: u64,
+    responses: Responses,
     /// Responses from the previous round, for status reports: the current round may be incomplete.
-    previous: BTreeMap<u16, PreVoteResponse>,
+    pub previous: Responses,
     /// The peers that have had the pre-vote lease. It is not renewed, or a peer that cannot win would block the others forever.
     leased: BTreeSet<u16>,
 }
@@ -49,7 +51,7 @@ impl LookingState {
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             cx.request_pre_vote(peer, self.round, last);
         }
-        if cx.is_voter() { self.tally_pre_votes(cx) } else { None }
+        if cx.is_voter() { self.campaign(cx) } else { None }
     }
 
     /// Includes `peer` in the current round, because it has just connected or has lost its leader.
@@ -102,107 +104,34 @@ impl LookingState {
             return None;
         }
         self.responses.insert(peer, response);
-        self.tally_pre_votes(cx)
+        self.campaign(cx)
     }
 
-    /// Campaigns once enough pre-votes are granted.
+    /// Campaigns if the responses allow it.
     #[must_use]
-    fn tally_pre_votes(&self, cx: &mut ZabContext) -> Option<NextRole> {
-        let (voters, responses) = (&cx.voters, &self.responses);
-        // Two interrupted bootstraps can leave members of two clusters, which do not vote for each other.
-        let ours = cx.disk.promise().cluster;
-        let member = |server| responses.get(&server).is_some_and(|r| r.granted && r.member && r.cluster == ours);
-        let is_intact = |server| member(server) && !cx.watermarks.is_behind(server, responses[&server].last.zxid);
-        let is_empty = |server| responses.get(&server).is_some_and(|r| r.granted && r.last.zxid == Zxid::ZERO);
-        let bootstraps = |server| responses.get(&server).is_some_and(|r| r.granted && r.bootstraps);
-        // A bootstrap must be unanimous, so that no server is excluded permanently, unless an operator has declared the ensemble new.
-        let is_elected = voters.is_quorum(is_intact) || voters.is_unanimous(member) && !mutant!(OldCopiesNeverVote);
-        let leads_alone = !is_elected && cx.bootstrap.may_lead_alone(cx, responses);
-        let may_bootstrap = cx.is_empty() && !cx.knows_of_history() && cx.bootstrap.has_waited_to_bootstrap(cx);
-        let is_declared_new = cx.may_bootstrap_by_majority() && responses.values().all(|r| r.last.zxid == Zxid::ZERO);
-        let term = if cx.disk.is_member() && !cx.is_empty() && (is_elected || leads_alone) {
-            EpochKind::Vote
-        } else if may_bootstrap && voters.is_unanimous(is_empty) {
-            EpochKind::Bootstrap
-        } else if is_declared_new && voters.is_quorum(bootstraps) || may_bootstrap && cx.is_quorum_by_itself() {
-            EpochKind::Found
-        } else {
-            return None;
-        };
-        let last_promise = responses.values().max_by_key(|r| (r.member, r.promised)).expect("the responses include this server's own");
-        // An interrupted bootstrap may have left its first record on a server, so keep the same cluster id.
-        let cluster = if term == EpochKind::Found { last_promise.cluster } else { ours };
-        let highest = responses.values().map(|r| r.promised).max().unwrap_or(0).max(cx.disk.promise().epoch);
-        let is_longest = voters.is_unanimous(|server| responses.get(&server).is_some_and(|r| r.last.zxid <= cx.log.durable().zxid));
-        if cx.disk.is_writing_promise() || !cx.may_hold_all_commits(cx.log.durable().zxid) {
-            return None;
-        }
+    fn campaign(&self, cx: &mut ZabContext) -> Option<NextRole> {
+        let responses = &self.responses;
+        let mandate = tally(cx, responses).ok().filter(|_| !cx.disk.is_writing_promise())?;
+        let term = mandate.kind();
+        let is_longest = cx.voters.is_unanimous(|server| responses.get(&server).is_some_and(|r| r.last.zxid <= cx.log.durable().zxid));
         if term == EpochKind::Vote && !is_longest && cx.restart.is_in_grace_period(cx.now_ms, cx.timeouts.response_ms(cx.now_ms)) {
             return None;
         }
-        if leads_alone {
+        if mandate == Mandate::LeadAlone {
             falconer_wire::mark!("standalone history becomes an ensemble");
             tracing::info!("only this server has data; leading alone until the other servers have caught up");
             cx.voters.start_alone(cx.config.server);
         }
+        let last_promise = responses.values().max_by_key(|r| (r.member, r.promised)).expect("the responses include this server's own");
+        // An interrupted bootstrap may have left its first record on a server, so keep the same cluster id.
+        let cluster = if term == EpochKind::Found { last_promise.cluster } else { cx.disk.promise().cluster };
+        let highest = responses.values().map(|r| r.promised).max().unwrap_or(0).max(cx.disk.promise().epoch);
         let supporters = responses.iter().filter(|(_, response)| response.granted).map(|(server, _)| *server).collect();
         Some(NextRole::Candidate(Campaign { epoch: highest + 1, term, renews: None, cluster, supporters }))
     }
 
     pub(crate) fn no_leader_reason(&self, cx: &ZabContext) -> Option<String> {
-        if let Some(obstacle) = cx.bootstrap.no_bootstrap_reason().filter(|_| cx.is_empty()) {
-            return Some(obstacle);
-        }
-        let responses: BTreeMap<u16, &PreVoteResponse> =
-            self.previous.iter().chain(&self.responses).map(|(server, response)| (*server, response)).collect();
-        let voters = |has: &dyn Fn(Option<&PreVoteResponse>, u16) -> bool| {
-            let voters = cx.voters.voters().into_iter().filter(|server| has(responses.get(server).copied(), *server));
-            voters.map(|server| server.to_string()).collect::<Vec<_>>().join(", ")
-        };
-        let silent = voters(&|response, _| response.is_none());
-        if !cx.voters.is_quorum(|server| responses.contains_key(&server)) {
-            return Some(format!("too few voters are responding; no response from: {silent}"));
-        }
-        if responses.values().all(|response| response.last.zxid == Zxid::ZERO) && cx.is_empty() {
-            if cx.disk.replaces_corrupt_disk() {
-                let remedy = "restore a backup, or rebuild the ensemble from the quarantined files with `falconer recover`";
-                return Some(match silent.is_empty() {
-                    true => format!("this server has quarantined its files, and no other voter has data; {remedy}"),
-                    false => format!("this server has quarantined its files; start these servers: {silent}. If none has data, {remedy}"),
-                });
-            }
-            return (!silent.is_empty()).then(|| {
-                format!(
-                    "no server has data, and bootstrapping needs all voters; no response from: {silent}. If the ensemble is new, \
-                     start the available servers with --new"
-                )
-            });
-        }
-        if cx.has_unreplicated_history() && !silent.is_empty() {
-            return Some(format!("this server's data is replicated once the new servers are running; start these: {silent}"));
-        }
-        let empty = voters(&|response, _| response.is_some_and(|response| !response.member));
-        let stale = voters(&|response, server| {
-            response.is_some_and(|response| response.member && cx.watermarks.is_behind(server, response.last.zxid))
-        });
-        let admitted = |server| responses.get(&server).filter(|response| response.member).map(|response| response.last.zxid);
-        let has_candidate = responses.keys().filter_map(|server| admitted(*server)).any(|last| cx.restart.permits(last));
-        let has_intact_quorum = stale.is_empty() && cx.voters.is_quorum(|server| admitted(server).is_some());
-        if has_intact_quorum && !has_candidate && silent.is_empty() && !empty.is_empty() {
-            return Some(format!(
-                "replication.rollback_protection is on, and the longest log is on a server that cannot vote yet: {empty}. If this \
-                 server's disk is not an old copy, restart it with the setting off"
-            ));
-        }
-        let problems = [(empty, "servers with new disks cannot vote yet"), (stale, "servers lack writes that they have acknowledged")];
-        let problems = problems.iter().filter(|(servers, _)| !servers.is_empty()).map(|(servers, what)| format!("{what}: {servers}. "));
-        let remedy = match silent.is_empty() {
-            true => "Mount their current disks. If those",
-            false => &format!("Start these servers: {silent}. If they"),
-        };
-        let problems = Some(problems.collect::<String>()).filter(|problems| !problems.is_empty());
-        let remedy =
-            |problems| format!("{problems}{remedy} are gone for good, rebuild the ensemble with `falconer recover --from-this-server`");
-        problems.map(remedy).or_else(|| cx.restart.no_leader_reason(cx.log.durable().zxid, &silent))
+        let responses = self.previous.iter().chain(&self.responses).map(|(server, response)| (*server, *response)).collect();
+        tally(cx, &responses).err()?.explain(cx, &responses)
     }
 }

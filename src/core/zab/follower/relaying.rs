@@ -12,6 +12,7 @@ use falconer_wire::version;
 const RECOVERY_TIMEOUTS: u64 = 10;
 
 /// A follower's state as a relay or as the client of one.
+#[derive(Clone, Debug)]
 pub(super) struct RelayState {
     /// Time until which an observer waits for a relay before using the leader.
     pub wait_until_ms: u64,

@@ -14,8 +14,9 @@ use std::collections::BTreeSet;
 const GIVE_UP_TIMEOUTS: u64 = 3;
 
 /// A follower's pre-vote round among the other voters.
-pub(super) struct LeaderPoll {
-    round: u64,
+#[derive(Clone, Debug)]
+pub(in crate::zab) struct LeaderPoll {
+    pub round: u64,
     next_ms: u64,
     /// The voters that have lost the leader too.
     agreed: BTreeSet<u16>,
