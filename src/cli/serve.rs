@@ -53,8 +53,8 @@ pub struct ServeFlags {
 }
 
 impl Serve {
-    /// Loads and validates the configuration that the server starts with. A server whose list has been shortened to itself starts as a
-    /// member while its data still names peers.
+    /// Loads and validates the configuration that the server starts with. A server whose list has been shortened to itself, or omits it,
+    /// starts as a member while its data still names peers.
     pub fn load(&self) -> Result<LoadedConfig, ConfigError> {
         self.load_full().map(LoadedConfig::from)
     }
@@ -63,10 +63,12 @@ impl Serve {
     #[doc(hidden)]
     pub fn load_full(&self) -> Result<FullConfig, ConfigError> {
         let options = LoadOptions { properties: self.settings.properties.clone(), strict: self.settings.strict, has_peers: false };
-        let mut loaded = config::load_full(&self.sources(), &options)?;
-        if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) {
-            loaded = config::load_full(&self.sources(), &LoadOptions { has_peers: true, ..options })?;
-        }
+        let as_member = || config::load_full(&self.sources(), &LoadOptions { has_peers: true, ..options.clone() });
+        let mut loaded = match config::load_full(&self.sources(), &options) {
+            Ok(loaded) if loaded.config.ensemble.is_none() && has_seen_peers(&loaded.config.data.dir) => as_member()?,
+            Ok(loaded) => loaded,
+            Err(error) => as_member().ok().filter(|full| full.config.ensemble.is_some() && is_data_of_member(&full.config)).ok_or(error)?,
+        };
         check_for_keeper_data(&loaded.config)?;
         let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config);
         loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
@@ -127,6 +129,12 @@ fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError
         ))),
         None => Ok(()),
     }
+}
+
+/// Whether the data directory belongs to this server id, and names peers.
+fn is_data_of_member(Config { data, server, .. }: &Config) -> bool {
+    let is_own = |superblock: &Superblock| superblock.has_seen_peers() && superblock.bound_id() == Some(server.id.into());
+    matches!(Superblock::read(&ReadOnlyDisk::new(&data.dir, &data.dir)), Ok(Some((superblock, _))) if is_own(&superblock))
 }
 
 /// Returns false for an unreadable superblock, which recovery reports.

@@ -11,6 +11,7 @@ use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findi
 use falconer_runtime::admin::membership;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::admin::stop_check::check_stop;
+use falconer_runtime::link_survey::ask_links;
 use falconer_runtime::logging::{Escaped, stderr_line};
 use falconer_runtime::survey::{self, SurveyOptions, survey};
 use falconer_wire::members::decode_optional_id;
@@ -81,7 +82,11 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
             return error.exit();
         }
     };
-    match id.and_then(|id| check_stop(&survey(addresses, options).servers, id)) {
+    let check = |id| {
+        let servers = survey(addresses, options).servers;
+        check_stop(&servers, &ask_links(addresses, &servers, options), id)
+    };
+    match id.and_then(check) {
         Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),
         Err(why) => print(format!("{}\n", Escaped(why)), Exit::Failed),
     }

@@ -19,6 +19,8 @@ pub struct EnsembleConfig {
     /// Shared secret that authenticates peers. Present unless peers use certificates or are all on loopback.
     pub secret: Option<PeerSecretConfig>,
     own: usize,
+    /// The list omits this server, whose entry in `servers` is made up. See [`unlisted_entry`].
+    pub(crate) is_unlisted: bool,
     listen_everywhere: bool,
     /// Peers authenticate with a secret or a certificate.
     authenticates: bool,
@@ -50,7 +52,8 @@ impl EnsembleConfig {
 
     /// Returns the initial membership.
     pub fn members(&self) -> Members {
-        Members::new(self.servers.clone(), 0).expect("the membership was validated on load")
+        let listed = if self.is_unlisted { self.peers().cloned().collect() } else { self.servers.clone() };
+        Members::new(listed, 0).expect("the membership was validated on load")
     }
 
     #[doc(hidden)]
@@ -114,6 +117,14 @@ pub(crate) fn find_own(listed: &[ListedMember], own_id: u16, defined_at: &str) -
     })
 }
 
+/// Returns an entry for a member that the list removes. It runs on until the removal is committed, because its vote and its agreement may
+/// be needed. The list no longer says where it listens, so it takes any port and dials its peers.
+pub(crate) fn unlisted_entry(listed: &[ListedMember], own_id: u16) -> ListedMember {
+    let host = if listed.iter().all(|l| is_on_loopback(&l.server)) { "127.0.0.1" } else { "0.0.0.0" };
+    let server = ServerConfig { observer: true, ..ServerConfig::new(own_id, host.into(), 0) };
+    ListedMember { place: listed[0].place.clone(), server, group: None }
+}
+
 /// Validates and sorts the membership. `certified` is true if peers must present certificates.
 pub(crate) fn validate(
     mut listed: Vec<ListedMember>,
@@ -131,7 +142,7 @@ pub(crate) fn validate(
     listed.sort_by_key(|l| l.server.id);
     let servers: Vec<ServerConfig> = listed.into_iter().map(|l| ServerConfig { group: l.group.unwrap_or(0), ..l.server }).collect();
     let own = servers.iter().position(|server| server.id == own_id).expect("find_own checked that this server is listed");
-    Ok(EnsembleConfig { servers, secret, own, listen_everywhere, authenticates, membership_path: None })
+    Ok(EnsembleConfig { servers, secret, own, is_unlisted: false, listen_everywhere, authenticates, membership_path: None })
 }
 
 fn check_unique(listed: &[ListedMember]) -> Result<(), ConfigError> {

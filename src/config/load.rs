@@ -54,7 +54,8 @@ pub struct LoadOptions {
     pub properties: Vec<Password>,
     /// Whether unknown keys and invalid values are errors even where ZooKeeper tolerates them.
     pub strict: bool,
-    /// The server's data says that it has peers, so a list with only this server does not make it standalone.
+    /// The server's data says that it has peers, so a list with only this server does not make it standalone, and a list without it is
+    /// valid.
     pub has_peers: bool,
 }
 

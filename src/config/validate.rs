@@ -240,6 +240,12 @@ impl ConfigBuilder {
                 format!("{} servers are listed, but this server has no ID; write it to {} or pass --id", listed.len(), myid.display());
             return Err(ConfigError::Refused { place: listed[0].place.clone(), what });
         };
+        let id = self.config.server.id;
+        let is_unlisted = self.has_peers && !self.config.features.reconfig && listed.iter().all(|l| l.server.id != id);
+        if is_unlisted {
+            self.warn(format!("{}: the server list omits this server, {id}, which therefore agrees to its removal", listed[0].place));
+            listed.push(ensemble::unlisted_entry(&listed, id));
+        }
         let own = ensemble::find_own(&listed, self.config.server.id, &id_source)?;
         let (place, server) = (listed[own].place.clone(), listed[own].server.clone());
         self.apply_listed_client_address(&place, server.client_address.as_deref(), server.client_port)?;
@@ -263,6 +269,7 @@ impl ConfigBuilder {
         };
         let certified = self.config.links.tls.certificate.is_some() && !self.config.links.accept_uncertified;
         let mut ensemble = ensemble::validate(listed, server.id, replication.listen_on_all_addresses, secret, certified)?;
+        ensemble.is_unlisted = is_unlisted;
         ensemble.membership_path = self.membership_path.take().filter(|_| self.config.features.reconfig);
         ensemble::warnings(&ensemble).into_iter().for_each(|text| self.warn(text));
         self.config.ensemble = Some(ensemble);

@@ -1,5 +1,5 @@
-//! Checks the replication invariants listed in docs/internals/replication.md. It tracks the committed history, all proposals, each server's
-//! durable log, leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
+//! Checks the replication invariants listed in docs/internals/specification.md. It tracks the committed history, all proposals, each
+//! server's durable log, leaders and votes, using only the servers' observable actions. The first violation panics with the invariant's id.
 
 mod recovery;
 

@@ -13,6 +13,7 @@ mod large_tree;
 pub mod linear;
 pub mod links;
 pub mod machine;
+mod maintenance;
 mod mistakes;
 pub mod model;
 pub mod mutants;

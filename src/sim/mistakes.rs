@@ -19,7 +19,7 @@ pub(crate) fn one_mistake(plan: &mut SimPlan, rng: &mut SimRng) {
 pub(crate) fn has_one_mistake(plan: &SimPlan) -> bool {
     let is_mistake = |(_, fault): &(u64, SimFault)| match *fault {
         SimFault::StaleConfig { .. } | SimFault::Replace { .. } | SimFault::Shortage { for_ms: 0, .. } => true,
-        SimFault::EditList { server, list, .. } => !list.has(server),
+        SimFault::EditList { server, list, .. } => plan.is_duplicate(server, list),
         _ => false,
     };
     let is_slow = |(_, fault): &(u64, SimFault)| matches!(fault, SimFault::SlowNetwork { .. });

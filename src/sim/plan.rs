@@ -65,7 +65,7 @@ pub enum SimFault {
     Replace { server: u16, down_ms: u64 },
     /// From its next start on, the server's configuration lists only that server, as it did before the ensemble grew.
     StaleConfig { server: u16 },
-    /// Writes this list to the server's configuration, and starts or restarts the server. A machine that the list does not name
+    /// Writes this list to the server's configuration, and starts or restarts the server. A spare machine that the list does not name
     /// starts with the id of the list's last voter.
     EditList { server: u16, list: SimServerList, down_ms: u64 },
     /// All machines lose power. One that has every committed write keeps its disk, and the others get their saved copies.
@@ -300,6 +300,11 @@ impl SimPlan {
     /// Returns the server list that an operator rolls out during the run.
     pub(crate) fn edited_list(&self) -> Option<SimServerList> {
         self.faults.iter().find_map(|(_, fault)| if let SimFault::EditList { list, .. } = fault { Some(*list) } else { None })
+    }
+
+    /// Whether `server` is a spare machine that starts with the id of another, because `list` does not name it.
+    pub(crate) fn is_duplicate(&self, server: u16, list: SimServerList) -> bool {
+        server > self.voters + self.observers && !list.has(server)
     }
 
     /// Returns the server whose tree has a low limit.

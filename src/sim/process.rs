@@ -563,7 +563,8 @@ impl SimShard {
 fn roster(settings: &ProcessSettings, has_history: bool) -> Option<(Roster, (String, u16))> {
     let (own, members) = (settings.server, settings.members.as_ref().filter(|_| settings.edits_list)?);
     let peers = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
-    Some((Roster::new(own, peers, true, has_history), (format!("s{own}"), members.get(own)?.peer_port)))
+    // A server without a line listens on a port that no peer knows.
+    Some((Roster::new(own, peers, true, has_history), (format!("s{own}"), members.get(own).map_or(0, |line| line.peer_port))))
 }
 
 fn auth_config() -> AuthConfig {

@@ -85,13 +85,14 @@ impl Scenario {
             Scenario::RotEverywhere => rot_everywhere(plan, rng),
             Scenario::DeposedLeader => deposed_leader(plan, rng),
             Scenario::LeftBehind => left_behind(plan, rng),
+            Scenario::Flapping if variant.chance(40) => crate::maintenance::maintenance(plan, &mut variant),
             Scenario::Flapping => flapping(plan, rng),
             Scenario::SlowLeader => slow_leader(plan, rng),
             Scenario::SlowFollower => slow_follower(plan, rng),
             Scenario::LastingSlowness => crate::slowness::lasting_slowness(plan, rng),
             Scenario::OldCopy => old_copy(plan, rng),
             Scenario::EditedList if variant.chance(40) => crate::mistakes::one_mistake(plan, &mut variant),
-            Scenario::EditedList => edited_list(plan, rng),
+            Scenario::EditedList => edited_list(plan, rng, variant.chance(50)),
             Scenario::UnwitnessedRollback => unwitnessed_rollback(plan, rng),
             Scenario::VolumeSnapshots => volume_snapshots(plan, rng),
             Scenario::PoisonedRequest => poisoned_request(plan, rng),
@@ -361,15 +362,16 @@ pub(crate) fn plain_ensemble(plan: &mut SimPlan, voters: u16) {
 }
 
 /// An operator edits the server list and restarts the servers in a random order, while servers and links fail.
-fn edited_list(plan: &mut SimPlan, rng: &mut SimRng) {
+fn edited_list(plan: &mut SimPlan, rng: &mut SimRng, drops_lines: bool) {
     let (before, voters, moved): (u16, u16, u16) =
         *rng.pick(&[(1, 3, 0), (3, 5, 0), (5, 3, 0), (3, 1, 0), (3, 3, 1), (3, 3, 3), (3, 5, 2)]);
     plain_ensemble(plan, before);
     (plan.spares, plan.wildcards) = (voters.saturating_sub(before), rng.chance(40));
     plan.election_timeout_ms = *rng.pick(&[60, 120]);
-    // One file cannot remove voters, so the servers that lose their votes agree to become observers.
-    let observers = if voters == 1 { before - 1 } else { 0 };
-    let (list, mut waiting) = (SimServerList { voters, observers, moved }, Vec::from_iter(1..=voters + observers));
+    // One file cannot remove voters, so the servers that lose their votes get the list too, as observers or without their lines.
+    let leaving = if voters == 1 { before - 1 } else { 0 };
+    let observers = if drops_lines { 0 } else { leaving };
+    let (list, mut waiting) = (SimServerList { voters, observers, moved }, Vec::from_iter(1..=voters + leaving));
     let mut at_ms = 600 + rng.below(300) as u64;
     while !waiting.is_empty() {
         let server = waiting.swap_remove(rng.below(waiting.len()));

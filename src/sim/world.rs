@@ -38,6 +38,7 @@ mod duplicate;
 mod effects;
 mod faults;
 mod flips;
+mod maintenance;
 mod majority;
 mod operator;
 mod peer_links;
@@ -213,6 +214,7 @@ pub struct World {
     slow_progress: slowness::SlowProgress,
     /// Set if the only faults are one mistake and short restarts.
     majority_progress: Option<majority::MajorityProgress>,
+    approved_stop: Option<maintenance::ApprovedStop>,
     poison: operator::Poison,
     old_server: Option<recover::OldServer>,
     duplicate: Option<duplicate::Duplicate>,
@@ -256,6 +258,7 @@ impl World {
             faulty_peers: BTreeSet::new(),
             slow_progress: Default::default(),
             majority_progress: crate::mistakes::has_one_mistake(&plan).then(Default::default),
+            approved_stop: None,
             poison: operator::Poison::None,
             old_server: None,
             duplicate: None,
@@ -332,6 +335,7 @@ impl World {
             self.report.events += 1;
             self.handle(event);
             self.check_slow_progress();
+            self.check_approved_stop();
             if self.report.events >= self.plan.events_max {
                 break;
             }

@@ -211,6 +211,23 @@ def test_three_servers_become_one(site):
 
 
 @falconer_only
+@pytest.mark.parametrize("order", [(1, 2, 3), (3, 2, 1)])
+def test_the_files_of_removed_servers_agree_to_a_list_of_one(site, order):
+    site.start(3)
+    with site.load():
+        site.roll(order, 1)
+        site.wait_for_membership(1)
+        site.kill(2, 3)
+
+
+@falconer_only
+def test_an_empty_server_rejects_a_list_that_omits_it(site):
+    server = site.restart(3, 2)
+    until("it exits", lambda: not server.alive())
+    assert "sets the server ID to 3, but the listed servers are 1, 2" in server.log()
+
+
+@falconer_only
 def test_a_list_of_one_does_not_serve_without_the_other_voters(site):
     site.start(3)
     with site.load():

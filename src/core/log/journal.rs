@@ -358,7 +358,10 @@ impl Journal {
     pub fn remember(&mut self, disks: &[AckWatermark], out: &mut Vec<JournalEffect>) {
         if !self.failed {
             self.space.remember(disks);
-            self.space.pump(self.durable.zxid, self.now_ms, out);
+            // The first voters of a bootstrap share the write of the promise that follows.
+            if disks.is_empty() || disks.iter().any(|seen| seen.zxid > Zxid::ZERO) {
+                self.space.pump(self.durable.zxid, self.now_ms, out);
+            }
         }
     }
 

@@ -64,6 +64,12 @@ impl Sequencer {
         }
     }
 
+    /// See [`Zab::lacks_disk_space`](crate::zab::Zab::lacks_disk_space).
+    #[doc(hidden)]
+    pub fn lacks_disk_space(&self) -> bool {
+        self.zab.lacks_disk_space()
+    }
+
     /// Returns an edited server list that has not taken effect.
     pub fn pending_list_change(&self) -> Option<&PendingListChange> {
         self.lists.pending()

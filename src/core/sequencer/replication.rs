@@ -510,11 +510,14 @@ impl Sequencer {
         }
     }
 
-    /// Abandons the requests in flight because their outcome cannot be determined. Their connections close.
+    /// Abandons this server's requests in flight because their outcome cannot be determined. Their connections close. A new leader keeps
+    /// the requests that its followers have forwarded, because they wait for the responses.
     fn abandon_in_flight(&mut self) {
         falconer_wire::mark!("requests in flight abandoned");
         self.undecided.clear();
-        self.parked.keep_only(self.server());
+        if mutant!(LeaderAbandonsForwarded) {
+            self.parked.clear();
+        }
         self.parked.forget(self.server());
         self.gate.abandon_requests();
         self.send_route();

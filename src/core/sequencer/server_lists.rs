@@ -4,7 +4,8 @@
 //! proposes one as the membership when
 //! - a majority of the current voters that it keeps run with it, and not with the current membership,
 //! - one of them started with data, because a server that has lost its disk may have lost the edits to its file too,
-//! - if it takes the vote of any server, a second file has it too or an operator has confirmed it, and
+//! - if it takes the vote of any server, a second file has it too or an operator has confirmed it (the file of a server that it removes
+//!   counts), and
 //! - the servers that run with it and have caught up are a quorum of its voters.
 //!
 //! The first condition keeps the membership from alternating between two lists. Joint consensus makes each change safe.
@@ -249,8 +250,10 @@ impl ServerLists {
 
     fn change_to(&self, members: Members, current: &Members) -> PendingListChange {
         let ids = members.servers().iter().map(|server| server.id);
-        let (configured_on, mut waiting_for): (Vec<u16>, Vec<u16>) =
-            ids.partition(|id| self.wants_own_list(*id) && self.runs_with(*id, &members));
+        let wants = |id: &u16| self.wants_own_list(*id) && self.runs_with(*id, &members);
+        let (mut configured_on, mut waiting_for): (Vec<u16>, Vec<u16>) = ids.partition(wants);
+        let leaving = current.servers().iter().map(|server| server.id).filter(|id| members.get(*id).is_none());
+        configured_on.extend(leaving.filter(|id| wants(id) && !mutant!(RemovedServerCannotAgree)));
         let voters = current.servers().iter().filter(|server| !server.observer).map(|server| server.id);
         let (kept, removed): (Vec<u16>, Vec<u16>) = voters.partition(|id| members.get(*id).is_some());
         let is_majority = |has: &dyn Fn(u16) -> bool| 2 * kept.iter().filter(|id| has(**id)).count() > kept.len();
@@ -365,7 +368,7 @@ mod tests {
 
     #[test]
     fn a_list_takes_effect_once_enough_servers_run_with_it() {
-        let cases: [(&str, &[&str], Option<&str>); 17] = [
+        let cases: [(&str, &[&str], Option<&str>); 21] = [
             ("abc", &["abc", "abc", "abc"], None),
             ("abc", &["abcde", "abc", "abc", "abcde", "abcde"], None),
             ("abc", &["abcde", "abcde", "abc"], None),
@@ -374,6 +377,10 @@ mod tests {
             ("abcde", &["abc", "abc", "abcde", "abcde", "abcde"], Some("abc")),
             ("abc", &["a", "abc", "abc"], None),
             ("ab", &["a", "ab"], None),
+            ("abc", &["a", "a", "abc"], Some("a")),
+            ("abc", &["abc", "a", "a"], None),
+            ("abc", &["a", "-b", "abc"], None),
+            ("ab", &["a", "ab", "a"], None),
             ("abc", &["a--de", "abc", "abc"], None),
             ("abc", &["a--de", "abc", "abc", "a--de"], Some("a--de")),
             ("a", &["a", "abc", "abc"], None),

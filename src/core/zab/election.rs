@@ -206,7 +206,7 @@ impl ZabRole {
             return cx.outbox.send(peer, &PeerMessage::AckEpoch { epoch, attempt: 0, granted, member, incarnation, promised, table });
         }
         if cluster != own_cluster || term.is_first() {
-            cx.watermarks.clear(&mut cx.outbox);
+            cx.begin_history(term.is_first() || member);
         }
         self.become_follower(cx, peer, call);
     }
@@ -297,7 +297,8 @@ impl ZabContext {
             () if !self.may_lead(peer, members) => Err(Rejection::NotVoter),
             () if fork => Err(Rejection::DivergedLog),
             () if last.zxid < ours && !mutant!(VotesForShorterHistory) => Err(Rejection::ShorterLog),
-            () if starts_anew && self.knows_of_history() => Err(Rejection::IgnoresHistory),
+            // A first batch that is still being written is a history too. A second bootstrap would leave its server in another cluster.
+            () if starts_anew && self.knows_of_history() || last.zxid == Zxid::ZERO && !self.is_empty() => Err(Rejection::IgnoresHistory),
             () => self.check_log(last.zxid),
         }
     }

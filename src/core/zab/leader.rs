@@ -1,5 +1,7 @@
 //! The leader role: keeps every follower's log a prefix of its own (`learners`), commits what is durable on a quorum, and steps down when it
 //! loses contact with a quorum. Only batches that are acknowledged as durable count towards a commit, on the leader's own disk too.
+//!
+//! A leader whose disk is not admitted yet counts towards no quorum. It proposes its own admission, which the others commit.
 
 mod transfer;
 
@@ -34,6 +36,8 @@ pub(super) struct LeaderState {
     /// The first of the consecutive epochs that this server has led. Requests forwarded since then are valid.
     first: u32,
     established: bool,
+    /// An `Admit` record for this server's own disk was proposed in this epoch.
+    admission_proposed: bool,
     renew_to: Option<u32>,
     /// A sample of the heartbeat rounds, with their send times.
     pub rounds: VecDeque<(u64, u64)>,
@@ -57,11 +61,15 @@ impl LeaderState {
         assert_eq!((cx.disk.promise().epoch, cx.disk.promise().to), (epoch, u64::from(cx.me())), "a leader's own promise is durable");
         assert!(epoch > cx.log.appended().zxid.epoch(), "an epoch is never used twice");
         cx.restart.end_grace_period();
+        if !cx.disk.is_member() {
+            tracing::info!("leading with a new disk, which has the longest log; it counts towards the quorum once it is admitted");
+        }
         let mut leader = LeaderState {
             epoch,
             learners: Learners::of_leader(epoch),
             first,
             established: false,
+            admission_proposed: false,
             renew_to: None,
             rounds: VecDeque::new(),
             beat_wanted: true,
@@ -80,7 +88,7 @@ impl LeaderState {
 
     pub(super) fn assert_invariants(&self, cx: &ZabContext) {
         let promise = cx.disk.promise();
-        assert_eq!((promise.epoch, promise.to, promise.member), (self.epoch, u64::from(cx.me()), true), "a leader keeps its own promise");
+        assert_eq!((promise.epoch, promise.to), (self.epoch, u64::from(cx.me())), "a leader keeps its own promise");
         assert_eq!(self.established, cx.log.committed().epoch() == self.epoch, "a leader is established once (e,0) is committed");
         assert!(self.first <= self.epoch && self.renew_to.is_none_or(|next| next > self.epoch), "a leader's epochs ascend");
         assert!(self.successor.is_none() || self.is_transferring(), "only a leadership transfer has a successor");
@@ -158,9 +166,15 @@ impl LeaderState {
         self.learners.get(server).filter(|learner| learner.counts)
     }
 
+    /// Whether `server` is this leader, and counts towards a quorum.
+    fn is_counting_leader(cx: &ZabContext, server: u16) -> bool {
+        server == cx.me() && (cx.disk.is_member() || mutant!(NewDiskAdmitsItself))
+    }
+
     /// Returns the highest value that a quorum has reached, given this server's own.
     fn reached<T: Ord + Copy + Default>(&self, cx: &ZabContext, own: T, of: impl Fn(&Learner) -> T) -> T {
-        cx.voters.reached(|server| if server == cx.me() { own } else { self.counting(server).map(&of).unwrap_or_default() })
+        cx.voters
+            .reached(|server| if Self::is_counting_leader(cx, server) { own } else { self.counting(server).map(&of).unwrap_or_default() })
     }
 
     /// Commits what is durable on a quorum. Batches of earlier epochs commit only together with (e,0).
@@ -199,10 +213,10 @@ impl LeaderState {
     /// Tells the followers, with a heartbeat, how far each voter has acknowledged the committed history.
     fn broadcast_watermarks(&mut self, cx: &mut ZabContext) {
         let watermark = |server, disk_id, acked: Zxid| AckWatermark { server, incarnation: disk_id, zxid: acked.min(cx.log.committed()) };
-        let own = watermark(cx.me(), cx.disk.id(), cx.log.durable().zxid);
+        let own = cx.disk.is_member().then(|| watermark(cx.me(), cx.disk.id(), cx.log.durable().zxid));
         let others = self.learners.iter().filter(|(server, learner)| learner.counts && cx.voters.is_voter(*server));
         let others = others.map(|(server, learner)| watermark(server, learner.disk_id, learner.acked));
-        let disks: Vec<AckWatermark> = std::iter::once(own).chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
+        let disks: Vec<AckWatermark> = own.into_iter().chain(others).filter(|seen| seen.zxid > Zxid::ZERO).collect();
         if disks != self.sent_watermarks {
             self.sent_watermarks.clone_from(&disks);
             cx.raise_watermarks(&disks, true);
@@ -250,7 +264,10 @@ impl LeaderState {
         }
     }
 
-    pub(super) fn next_admission(&mut self) -> Option<(u16, u128)> {
+    pub(super) fn next_admission(&mut self, cx: &ZabContext) -> Option<(u16, u128)> {
+        if cx.disk.awaits_admission() && !std::mem::replace(&mut self.admission_proposed, true) {
+            return Some((cx.me(), cx.disk.id()));
+        }
         let is_due = |learner: &Learner| !learner.counts && !learner.admission_proposed && learner.has_joined(self.epoch);
         let (server, learner) = self.learners.iter_mut().find(|(_, learner)| is_due(learner))?;
         learner.admission_proposed = true;
@@ -267,7 +284,7 @@ impl LeaderState {
     }
 
     pub(super) fn has_caught_up(&self, cx: &ZabContext, server: u16) -> bool {
-        let has_joined = match server == cx.me() {
+        let has_joined = match Self::is_counting_leader(cx, server) {
             // Our own disk may be the slow one.
             true => cx.log.durable().zxid >= Zxid::begin(self.epoch),
             false => self.counting(server).is_some_and(|learner| learner.has_joined(self.epoch)),
@@ -321,7 +338,8 @@ impl LeaderState {
     #[must_use]
     fn check_quorum(&mut self, cx: &mut ZabContext) -> Option<NextRole> {
         let received_ms = self.reached(cx, cx.now_ms, |learner| learner.received_ms);
-        if !cx.voters.is_quorum(|server| server == cx.me() || self.counting(server).is_some() && self.is_responsive(cx, server)) {
+        let is_present = |server| Self::is_counting_leader(cx, server) || self.counting(server).is_some() && self.is_responsive(cx, server);
+        if !cx.voters.is_quorum(is_present) {
             let silent_ms = cx.timeouts.silence_ms(Silence::Quorum, cx.me(), cx.now_ms);
             // Voters whose links have closed are gone, not slow.
             if received_ms > 0 {

@@ -2,8 +2,8 @@
 //!
 //! A server with a new disk may have forgotten promises and acknowledgements. It follows without a vote until it has caught up, a quorum
 //! without it has committed an `Admit` record for its disk, and it has persisted that it is a member. From then on any candidate that gets
-//! its vote has that record, so the old disk's promises cannot form a second quorum. A server never readmits itself, and an empty disk
-//! never bootstraps where a history is known to exist.
+//! its vote has that record, so the old disk's promises cannot form a second quorum. A server never counts towards its own admission,
+//! even as the leader, and an empty disk never bootstraps where a history is known to exist.
 
 use super::context::ZabContext;
 use crate::log::EpochPromise;

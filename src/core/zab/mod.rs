@@ -39,6 +39,8 @@ mod relay;
 mod repair;
 mod restart;
 mod role;
+#[doc(hidden)]
+pub mod stop;
 mod timeouts;
 mod transitions;
 mod upgrade;
@@ -433,10 +435,10 @@ impl Zab {
 
     // ---- membership
 
-    /// Returns the server id and disk id of a caught-up learner that needs an `Admit` record, once per sync attempt. Observers are admitted
+    /// Returns the server id and disk id of this leader or a caught-up learner that needs an `Admit` record, once per attempt. Observers are admitted
     /// too, so that they count as soon as they are promoted.
     pub fn next_admission(&mut self) -> Option<(u16, u128)> {
-        self.role.leader_mut()?.next_admission()
+        self.role.leader_mut()?.next_admission(&self.cx)
     }
 
     /// Notes that a committed record has admitted this server's disk.

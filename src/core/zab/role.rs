@@ -176,7 +176,8 @@ impl ZabRole {
             ZabRole::Follower(follower) => return follower.on_promise_durable(cx, admits),
             ZabRole::Candidate(candidate) => candidate.send_vote_requests(cx),
             ZabRole::Looking(looking) => looking.tick(cx),
-            ZabRole::Leader(_) | ZabRole::Repairing(_) => None,
+            ZabRole::Leader(leader) => return leader.advance_commit(cx),
+            ZabRole::Repairing(_) => None,
         };
         self.change(cx, next);
     }

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 mod disks;
 mod failover;
+mod obstacles;
 mod relays;
 mod slowness;
 

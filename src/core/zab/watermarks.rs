@@ -12,6 +12,8 @@
 //! - An `Admit` record raises the watermark to its own zxid. A server whose history includes the record always knows it: from the
 //!   log, from the superblock, or from the leader that sent it a snapshot. The record is committed by a quorum without the admitted
 //!   server, so every quorum that includes the retired disk also includes a server that rejects it.
+//!
+//! A bootstrap also gives each other voter a watermark of zero. Every log reaches it, so it only records who the first voters are.
 
 use super::context::ZabContext;
 use super::election::EpochVote;
@@ -25,6 +27,9 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use crate::log::AckWatermark;
+
+/// The disk id in the watermark of a first voter, whose disk is not known yet. Not zero, which with server id 0 is an unused entry.
+const UNKNOWN_DISK: u128 = 1;
 
 /// What the watermarks say about the disk behind a vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,7 +105,12 @@ impl AckWatermarks {
         self.disks.get(&server).filter(|seen| seen.incarnation == disk_id && seen.zxid <= last).map_or(Zxid::ZERO, |seen| seen.zxid)
     }
 
-    /// Whether a server other than `server` has acknowledged anything.
+    /// Returns the watermarks, without those that only name a first voter.
+    fn acknowledged(&self) -> impl Iterator<Item = AckWatermark> {
+        self.disks.values().copied().filter(|seen| seen.zxid > Zxid::ZERO)
+    }
+
+    /// Whether a server other than `server` is a first voter or has acknowledged anything.
     pub(super) fn knows_peer_of(&self, server: u16) -> bool {
         self.disks.keys().any(|known| *known != server)
     }
@@ -131,7 +141,7 @@ impl AckWatermarks {
 
     /// Returns the lowest watermark among the servers that satisfy `has`.
     pub(super) fn lowest_of(&self, has: impl Fn(u16) -> bool) -> Option<Zxid> {
-        self.disks.values().filter(|seen| has(seen.server)).map(|seen| seen.zxid).min()
+        self.acknowledged().filter(|seen| has(seen.server)).map(|seen| seen.zxid).min()
     }
 
     pub(super) fn restore_admissions(&mut self, admissions: impl Iterator<Item = AckWatermark>, now_ms: u64) {
@@ -141,17 +151,11 @@ impl AckWatermarks {
         }
     }
 
-    /// Drops all watermarks, because this empty server is about to take part in a different history.
-    pub(super) fn clear(&mut self, outbox: &mut Outbox) {
-        if !std::mem::take(&mut self.disks).is_empty() {
-            outbox.push(ZabEffect::Remember(Vec::new()));
-        }
-    }
-
     /// Sends all watermarks to a follower that cannot rely on the log for them: it gets a snapshot, or has a new disk.
     pub(super) fn send_all(&self, outbox: &mut Outbox, peer: u16) {
-        if !self.disks.is_empty() {
-            outbox.send(peer, &PeerMessage::Seen { disks: self.disks.values().copied().collect() });
+        let disks: Vec<AckWatermark> = self.acknowledged().collect();
+        if !disks.is_empty() {
+            outbox.send(peer, &PeerMessage::Seen { disks });
         }
     }
 
@@ -174,6 +178,27 @@ impl AckWatermarks {
 
 /// The steps that involve this server's own disk. `leads` says whether it is the leader.
 impl ZabContext {
+    /// Drops all watermarks, because this empty server is about to promise an epoch of a different history. If it `is_member` of that
+    /// history from the start, it records the other voters, which reach the superblock with the promise.
+    pub(super) fn begin_history(&mut self, is_member: bool) {
+        let others = self.voters.voters().into_iter().filter(|server| *server != self.me() && is_member && !mutant!(ForgetsFirstVoters));
+        let disks = others.map(|server| (server, AckWatermark { server, incarnation: UNKNOWN_DISK, zxid: Zxid::ZERO })).collect();
+        if self.watermarks.disks != disks {
+            self.watermarks.disks = disks;
+            self.outbox.push(ZabEffect::Remember(self.watermarks.disks.values().copied().collect()));
+        }
+    }
+
+    /// Returns the first voters that the configuration omits, if the log has only the starts of epochs. Only the configuration defines the
+    /// voters then, and a shorter list could form a second quorum.
+    pub(super) fn unlisted_first_voters(&self) -> Vec<u16> {
+        let positions = self.log.positions();
+        let has_only_starts = positions.base().zxid == Zxid::ZERO && positions.epochs().iter().all(|end| end.zxid.counter() == 0);
+        let is_unlisted = |seen: &&AckWatermark| seen.incarnation != self.disk.id() && !self.voters.is_voter(seen.server);
+        let first_voters = self.watermarks.disks.values().filter(|_| has_only_starts && self.disk.is_member() && !self.is_empty());
+        first_voters.filter(is_unlisted).map(|seen| seen.server).collect()
+    }
+
     /// Persists the watermarks if they have changed. A sole server persists only its own, by which startup detects an old copy of the log.
     pub(super) fn persist_watermarks(&mut self, leads: bool) {
         let (me, is_sole) = (self.me(), self.voters.is_alone() && leads);

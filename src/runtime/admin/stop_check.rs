@@ -1,14 +1,22 @@
-//! Decides whether a server can be stopped now without the ensemble losing its quorum.
+//! Decides from a survey whether a server can be stopped now without the ensemble losing its quorum. `zab::stop` has the rule.
 //!
-//! Only servers that are ready, and that the leader counts and reports as caught up, are relied on. The answer reserves nothing, so servers
-//! must still be stopped one at a time.
+//! The answer reserves nothing, so servers must still be stopped one at a time.
 
 use super::findings::SurveyedServer;
+use super::status::ServerStatus;
 use falconer_core::zab::quorum::Ensemble;
+use falconer_core::zab::stop::{ReadyVoter, StopObstacle, quorum_without};
 use falconer_wire::members::Members;
+use std::collections::BTreeMap;
+
+/// The `obstacle` of a server that serves, but does not count towards a quorum.
+pub(crate) const NOT_ADMITTED: &str = "this server has a new disk, which the quorum has not admitted yet";
+
+/// The peers of each server whose links are known.
+pub type Links = BTreeMap<u16, Vec<u16>>;
 
 /// Returns a sentence that says why server `id` can be stopped, or as the error, why it cannot.
-pub fn check_stop(servers: &[SurveyedServer], id: u16) -> Result<String, String> {
+pub fn check_stop(servers: &[SurveyedServer], links: &Links, id: u16) -> Result<String, String> {
     let no = |why: &str| format!("Server {id} cannot be stopped: {why}.");
     let statuses = || servers.iter().filter_map(|seen| seen.status.as_ref());
     if statuses().any(|status| status.membership.is_empty()) {
@@ -17,24 +25,38 @@ pub fn check_stop(servers: &[SurveyedServer], id: u16) -> Result<String, String>
     let leaders = statuses().filter(|status| status.serving && status.leads());
     let leader = leaders.max_by_key(|status| status.epoch).ok_or_else(|| no("no leader is responding"))?;
     let ensemble = Ensemble::from(&Members::parse(&leader.membership).map_err(|error| no(&error.to_string()))?);
-    let is_ready = |server: u16| {
-        let is_counted = server == leader.id || leader.learner(server).is_some_and(|learner| learner.counts && learner.synced);
-        is_counted && statuses().any(|status| status.id == server && status.serving && status.leader == Some(leader.id))
+    let ids = |servers: &mut dyn Iterator<Item = u16>| servers.map(|server| server.to_string()).collect::<Vec<_>>().join(", ");
+    // A removed server may still be running.
+    if !ensemble.servers().any(|member| member == id) && leader.learner(id).is_none() && !statuses().any(|status| status.id == id) {
+        return Err(no(&format!("it is not a member; the members are {}", ids(&mut ensemble.servers()))));
+    }
+    let is_ready = |status: &&ServerStatus| {
+        let is_counted = status.id == leader.id || leader.learner(status.id).is_some_and(|learner| learner.counts && learner.synced);
+        is_counted && status.serving && status.leader == Some(leader.id) && status.obstacle != NOT_ADMITTED
     };
-    let (ready, unready): (Vec<u16>, Vec<u16>) = ensemble.voters().filter(|server| *server != id).partition(|server| is_ready(*server));
-    let ids = |servers: &[u16]| servers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-    match () {
-        () if ensemble.is_quorum(|server| ready.contains(&server)) => {
-            Ok(format!("Server {id} can be stopped: these voters are ready and form a quorum: {}.", ids(&ready)))
+    let voter =
+        |status: &ServerStatus| ReadyVoter { id: status.id, is_disk_full: status.is_disk_full, links: links.get(&status.id).cloned() };
+    let ready: Vec<ReadyVoter> = statuses().filter(is_ready).map(voter).collect();
+    // The Helm chart waits while the answer contains "are not ready".
+    match quorum_without(id, &ensemble, leader.id, &ready) {
+        Ok(quorum) => {
+            Ok(format!("Server {id} can be stopped: these voters are ready and form a quorum: {}.", ids(&mut quorum.into_iter())))
         }
-        () if ensemble.is_quorum(|server| server != id) => Err(no(&format!("these voters are not ready: {}", ids(&unready)))),
-        () => Err(no("every quorum includes it")),
+        Err(StopObstacle::InEveryQuorum) => Err(no("every quorum includes it")),
+        Err(StopObstacle::NotReady(unready)) => {
+            let is_full = |server: &u16| ready.iter().any(|voter| voter.id == *server);
+            let name = |server: &u16| format!("{server}{}", if is_full(server) { " (disk full)" } else { "" });
+            Err(no(&format!("these voters are not ready: {}", unready.iter().map(name).collect::<Vec<_>>().join(", "))))
+        }
+        Err(StopObstacle::NoLink(a, b)) => {
+            Err(no(&format!("the other voters are not ready to elect a leader, because servers {a} and {b} have no link to each other")))
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::status::{LearnerStatus, ServerStatus};
+    use super::super::status::LearnerStatus;
     use super::*;
 
     /// Returns three voters, led by server 1, and an observer. `extra` is appended to the membership.
@@ -51,7 +73,7 @@ mod tests {
     }
 
     fn stoppable(servers: &[SurveyedServer]) -> Vec<u16> {
-        (1..=4).filter(|id| check_stop(servers, *id).is_ok()).collect()
+        (1..=4).filter(|id| check_stop(servers, &Links::default(), *id).is_ok()).collect()
     }
 
     #[test]
@@ -68,8 +90,22 @@ mod tests {
             let mut servers = ensemble("");
             fault(&mut servers);
             assert_eq!(stoppable(&servers), [2, 4]);
-            assert_eq!(check_stop(&servers, 3), Err("Server 3 cannot be stopped: these voters are not ready: 2.".into()));
+            assert_eq!(
+                check_stop(&servers, &Links::default(), 3),
+                Err("Server 3 cannot be stopped: these voters are not ready: 2.".into())
+            );
         }
         assert!(stoppable(&ensemble("")[1..]).is_empty(), "the leader does not respond");
+    }
+
+    #[test]
+    fn a_full_disk_a_missing_link_and_an_unknown_id_are_named() {
+        let (mut servers, unknown) = (ensemble(""), Links::default());
+        let error = |servers: &[SurveyedServer], links: &Links, id| check_stop(servers, links, id).unwrap_err();
+        assert_eq!(error(&servers, &unknown, 99), "Server 99 cannot be stopped: it is not a member; the members are 1, 2, 3, 4.");
+        let links = Links::from([(1, vec![2, 3, 4]), (2, vec![1, 4])]);
+        assert!(error(&servers, &links, 1).ends_with("servers 2 and 3 have no link to each other."));
+        servers[1].status.as_mut().unwrap().is_disk_full = true;
+        assert_eq!(error(&servers, &unknown, 3), "Server 3 cannot be stopped: these voters are not ready: 2 (disk full).");
     }
 }

@@ -130,7 +130,7 @@ fn start_peer_status(server: Arc<ServerShared>) -> std::io::Result<mpsc::Sender<
     thread::Builder::new().name("peer-status".into()).spawn(move || {
         for first in &clients {
             let waiting: Vec<_> = std::iter::once(first).chain(clients.try_iter()).collect();
-            let text = format!("{}\n", serde_json::json!(query_peers::<ServerStatus>(&server, &fourletter::STATUS, PEER_STATUS_WAIT)));
+            let text = format!("{}\n", serde_json::json!(query_peers::<serde_json::Value>(&server, &fourletter::STATUS, PEER_STATUS_WAIT)));
             waiting.into_iter().for_each(|(core, conn)| server.cores[core].post(CoreMessage::Answer(conn, text.clone())));
         }
     })?;

@@ -190,6 +190,11 @@ impl PeerLinkDriver {
         messages.into_iter().for_each(|(peer, message)| self.enqueue(peer, |queue| queue.push_urgent(message)));
     }
 
+    /// Returns the peers that have a link.
+    pub(crate) fn linked(&self) -> Vec<u16> {
+        self.current.keys().copied().collect()
+    }
+
     /// Takes the queries that peers have sent.
     pub(crate) fn take_queries(&mut self) -> Vec<IncomingQuery> {
         std::mem::take(&mut self.incoming_queries)

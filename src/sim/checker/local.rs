@@ -31,6 +31,21 @@ impl ClientChecker {
         self.locals.get(&session).is_some_and(|local| !local.closed)
     }
 
+    /// Checks the handshake of a local session when the server sends `bytes`. A client may read them only after another connection has
+    /// taken the session over, upgraded it or closed it.
+    pub(crate) fn on_sent(&mut self, link: CheckedConnId, bytes: &[u8], now_ms: u64) {
+        let frame = bytes.split_first_chunk().and_then(|(length, rest)| rest.get(..u32::from_be_bytes(*length) as usize));
+        let conn = self.conns.get_mut(&link).expect("a live connection");
+        if !bytes.is_empty()
+            && !std::mem::replace(&mut conn.has_output, true)
+            && !conn.attached
+            && self.settings.local_sessions
+            && let Some(response) = frame.and_then(|frame| ConnectResponse::decode(frame).ok()).filter(|response| response.session != 0)
+        {
+            self.on_local_session(link, &response, now_ms);
+        }
+    }
+
     /// Checks a handshake that creates or resumes a session without a transaction.
     pub(super) fn on_local_session(&mut self, link: CheckedConnId, response: &ConnectResponse<'_>, now_ms: u64) -> [u8; 16] {
         let conn = self.conns.get_mut(&link).expect("a live connection");
@@ -51,7 +66,7 @@ impl ClientChecker {
         // The handshake produces no transaction.
         conn.submits.pop_front();
         (conn.first_sequence, conn.next_commit) = (1, 1);
-        (conn.session, conn.attached) = (session, true);
+        (conn.session, conn.attached, conn.local_password) = (session, true, Some(password));
         password
     }
 

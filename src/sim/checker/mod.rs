@@ -180,6 +180,10 @@ struct CheckedConn {
     session: i64,
     /// The reply to the handshake was received.
     has_session: bool,
+    /// The server has sent bytes, which the client may not have read.
+    has_output: bool,
+    /// Set once the server has granted a local session.
+    local_password: Option<[u8; 16]>,
     /// Lower bound on the zxid of later frames.
     zxid: Zxid,
     attached: bool,
@@ -343,6 +347,8 @@ impl ClientChecker {
             hello,
             session: hello.session,
             has_session: false,
+            has_output: false,
+            local_password: None,
             zxid: hello.last_zxid_seen,
             attached: false,
             end: None,

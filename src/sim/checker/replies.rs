@@ -64,7 +64,9 @@ impl ClientChecker {
         if hello.session != 0 && hello.session != session {
             violated("G5", format_args!("session 0x{:x} was resumed as 0x{session:x}", hello.session));
         }
-        let password = if !conn.attached && self.settings.local_sessions {
+        let password = if let Some(password) = conn.local_password {
+            password
+        } else if !conn.attached && self.settings.local_sessions {
             self.on_local_session(link, &response, now_ms)
         } else {
             if !conn.attached || conn.session != session {

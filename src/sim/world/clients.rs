@@ -165,6 +165,9 @@ impl World {
     pub(super) fn shard_sends(&mut self, server: u16, incarnation: u64, shard: usize, conn: ConnId, bytes: &[u8], close: bool) {
         let owns = |l: &SimClientLink| l.server == server && l.incarnation == incarnation && l.shard == shard && l.conn == conn;
         let Some(client) = self.clients.iter().position(|c| c.link.as_ref().is_some_and(owns)) else { return };
+        if let Some(name) = self.clients[client].client.link() {
+            self.checker.on_sent(name, bytes, self.now_ms());
+        }
         let Some(link) = &mut self.clients[client].link else { return };
         link.to_client.extend_from_slice(bytes);
         link.closing |= close;

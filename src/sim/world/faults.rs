@@ -44,6 +44,7 @@ impl World {
         match fault {
             SimFault::Stop { server, down_ms } => {
                 let server = self.fault_target(server)?;
+                self.ask_to_stop(server);
                 self.stop(server, down_ms * 1000);
                 Some("stop")
             }
@@ -85,8 +86,8 @@ impl World {
                 Some("clock step")
             }
             SimFault::StaleConfig { server } => {
-                // Until a log has a membership, which is the first record after (e,0), only the file defines the voters.
-                recovery::inspect(&self.machine(server).disk).ok()?.positions().iter().find(|end| end.zxid.counter() > 0)?;
+                // An empty server that is a quorum by its file may bootstrap before the others have data.
+                recovery::inspect(&self.machine(server).disk).ok().filter(|found| !found.is_empty())?;
                 self.machine(server).has_stale_config = true;
                 Some("stale configuration")
             }
@@ -174,8 +175,6 @@ impl World {
             }
             SimFault::Rot { server, pick } => self.damage(server, damage::rot, pick).then_some("bit rot"),
             SimFault::Misdirect { server, pick } => self.damage(server, damage::misdirect, pick).then_some("misdirected write"),
-            // The last disk would have no membership, and take its history for that of a standalone server.
-            SimFault::Wipe { .. } if self.invariants.batches_committed() == 0 && self.machines.values().any(|m| m.formats > 1) => None,
             // Wiping the last disk with any history would bootstrap a new ensemble.
             SimFault::Wipe { server, down_ms } if self.invariants.others_have_history(server) => {
                 self.wipe(server, down_ms * 1000);

@@ -24,7 +24,7 @@ impl World {
     /// Injects an operator's fault and returns its name; `None` for other faults or if it is not possible yet.
     pub(super) fn inject_as_operator(&mut self, fault: SimFault, index: usize) -> Option<&'static str> {
         match fault {
-            SimFault::EditList { server, list, .. } if !list.has(server) => self.start_duplicate(list.voters, index),
+            SimFault::EditList { server, list, .. } if self.plan.is_duplicate(server, list) => self.start_duplicate(list.voters, index),
             SimFault::EditList { server, list, down_ms } => {
                 self.edit_list(server, list, down_ms * 1000);
                 Some("edited list")
@@ -61,10 +61,10 @@ impl World {
         }
     }
 
-    /// Performs the edits that the end of the fault phase has cut off.
+    /// Performs the edits that the end of the fault phase has cut off. A list of one server needs the files of the others too.
     pub(super) fn finish_edits(&mut self) {
         let Some(list) = self.plan.edited_list() else { return };
-        for server in (1..=self.plan.servers()).filter(|server| list.has(*server)) {
+        for server in (1..=self.plan.servers()).filter(|server| list.has(*server) || !list.has(2)) {
             if self.machines[&server].list != Some(list) {
                 self.edit_list(server, list, 1000);
             }

@@ -44,7 +44,7 @@ impl CandidateState {
         let until_ms = started_ms + if renews.is_some() { cx.timeouts.renewal_ms(started_ms) } else { cx.config.join_stall_ms };
         cx.transitions.record_campaign(*epoch, if renews.is_some() { Cause::Renewal } else { Cause::PreVotesGranted });
         if term.is_first() {
-            cx.watermarks.clear(&mut cx.outbox);
+            cx.begin_history(true);
         }
         let (member, version) = (cx.disk.is_member() || term.is_first(), cx.next_version(term.is_first()));
         cx.start_promise(EpochPromise { epoch: *epoch, to: u64::from(cx.me()), cluster: *cluster, member, version });
@@ -97,7 +97,8 @@ impl CandidateState {
         if !std::mem::replace(&mut self.has_requested, true) {
             self.until_ms = cx.now_ms + cx.timeouts.campaign_ms(cx.now_ms);
         }
-        self.granted.insert(cx.me(), EpochVote { attempt: 0, member: true, disk_id: cx.disk.id(), table: cx.log.positions().epochs() });
+        let member = cx.disk.is_member() || mutant!(ReplacedDiskVotes);
+        self.granted.insert(cx.me(), EpochVote { attempt: 0, member, disk_id: cx.disk.id(), table: cx.log.positions().epochs() });
         for peer in cx.outbox.peers().collect::<Vec<_>>() {
             self.request_vote(cx, peer);
         }

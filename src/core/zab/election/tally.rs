@@ -27,6 +27,8 @@ pub(super) enum Mandate {
 /// Why a server may not campaign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Obstacle {
+    /// The log has no membership yet, and the configuration omits voters that this disk has bootstrapped with.
+    FirstVotersUnlisted,
     /// This server is empty, and a server whose vote it does not need has data.
     HistoryElsewhere,
     /// This server is no voter, so it collects no responses.
@@ -57,6 +59,9 @@ impl Mandate {
 }
 
 pub(super) fn tally(cx: &ZabContext, responses: &Responses) -> Result<Mandate, Obstacle> {
+    if !cx.unlisted_first_voters().is_empty() {
+        return Err(Obstacle::FirstVotersUnlisted);
+    }
     let own_log = cx.check_log(cx.log.durable().zxid).map_err(Obstacle::OwnLog);
     if let Some(mandate) = mandate(cx, responses) {
         return own_log.map(|()| mandate);
@@ -95,7 +100,10 @@ fn mandate(cx: &ZabContext, responses: &Responses) -> Option<Mandate> {
     let is_elected = voters.is_quorum(|server| votes(server) && is_intact(cx, responses, server))
         || voters.is_unanimous(votes) && !mutant!(OldCopiesNeverVote);
     if is_elected {
-        return cx.disk.is_member().then_some(Mandate::Election);
+        // A new disk campaigns only if no admitted one is as long. Rollback protection then accepts no other candidate.
+        let own = cx.log.durable().zxid;
+        let is_needed = responses.values().all(|r| !r.member || r.last.zxid < own) && !mutant!(NewDiskNeverLeads);
+        return (cx.disk.is_member() || is_needed).then_some(Mandate::Election);
     }
     cx.bootstrap.may_lead_alone(cx, responses).then_some(Mandate::LeadAlone)
 }
@@ -113,8 +121,13 @@ fn list(servers: impl IntoIterator<Item = u16>) -> Option<String> {
 impl Obstacle {
     /// Returns the cause and the remedy for an operator, or `None` if the election only needs time or another server has the cause.
     pub(super) fn explain(self, cx: &ZabContext, responses: &Responses) -> Option<String> {
-        let silent = list(cx.voters.voters().into_iter().filter(|server| !responses.contains_key(server)));
+        let silent = list(cx.voters.voters().into_iter().filter(|server| *server != cx.me() && !responses.contains_key(server)));
         Some(match self {
+            Obstacle::FirstVotersUnlisted => format!(
+                "this server stopped while it bootstrapped an ensemble with servers that its list omits: {}. Restore the list. To start \
+                 a new ensemble instead, delete this server's data, which holds no client's write",
+                list(cx.unlisted_first_voters())?
+            ),
             Obstacle::HistoryElsewhere => format!(
                 "this server is empty, but other servers have data: {}. It joins them when they have a leader. To start a new ensemble \
                  instead, stop them and restart this server",

@@ -13,6 +13,7 @@ use crate::admin::top::Top;
 use crate::admin::web::HttpResponse;
 use crate::admin::{membership, web};
 use crate::admin_server::handler::query_peers;
+use crate::link_survey::links_in;
 use crate::peer::queries::PeerResponse;
 use crate::survey::{self, Survey, SurveyOptions};
 use serde::de::DeserializeOwned;
@@ -30,7 +31,9 @@ pub(super) async fn status(call: Call) -> Outcome {
 /// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
 pub(super) async fn can_stop(call: Call) -> Outcome {
     let (id, found) = survey_ensemble(&call.state).await?;
-    let (status, text) = check_stop(&found.servers, id).map_or_else(|why| (409, why), |why| (200, why));
+    let server = call.state.server.clone();
+    let links = unblock(move || links_in(id, query_peers(&server, &STATUS, MEMBER_TIMEOUT))).await?;
+    let (status, text) = check_stop(&found.servers, &links, id).map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 

@@ -6,11 +6,13 @@
 mod cores;
 mod role;
 
+use crate::admin::fourletter::STATUS;
 use crate::background::BackgroundThreads;
 use crate::channel::commit_ring::CommitProducer;
 use crate::channel::mesh::{ByteConsumer, SlotProducer};
 use crate::control::{CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared};
 use crate::lifecycle::{LifecycleEvent, die, restart};
+use crate::link_survey::add_links;
 use crate::os::files::FileDisk;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::{DurableClusterState, PeerAddress, PeerLink, SharedClusterState};
@@ -290,8 +292,11 @@ impl PipelineDriver {
     /// Passes a peer's four-letter command to the admin thread, which posts the response back.
     fn serve_query(&self, IncomingQuery { peer, id, word, argument }: IncomingQuery) {
         let server = self.server.clone();
-        let respond =
-            move |text| server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(QueryAction::Respond { peer, id, text })));
+        let links = self.peers.as_ref().filter(|_| word == STATUS).map(PeerLinkDriver::linked);
+        let respond = move |text| {
+            let text = if let Some(links) = &links { add_links(text, links) } else { text };
+            server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(QueryAction::Respond { peer, id, text })));
+        };
         let request = FourLetterRequest { asker: FourLetterRequester::Peer(Box::new(respond)), word, argument };
         self.server.admin_thread.get().and_then(|thread| thread.send(request).ok()).expect("the admin thread outlives the cores");
     }

@@ -2,6 +2,7 @@
 
 use super::PipelineDriver;
 use crate::admin::status::ListChangeStatus;
+use crate::admin::stop_check::NOT_ADMITTED;
 use crate::admin::{Learner, ReplicationStats, ServerMode};
 use crate::lifecycle::LifecycleEvent;
 use crate::peer::driver::PeerLinkDriver;
@@ -109,7 +110,7 @@ impl PipelineDriver {
         links.and_then(PeerConnector::id_conflict).or_else(|| {
             let node = self.pipeline.sequencer();
             if node.takes_clients() && !node.has_started() {
-                return Some("this server has a new disk, which the quorum has not admitted yet".into());
+                return Some(NOT_ADMITTED.into());
             }
             let mut reasons = vec![node.no_leader_reason()?];
             reasons.extend(links.into_iter().flat_map(PeerConnector::refusals));
