@@ -240,6 +240,33 @@ pub(crate) async fn a_wiped_server() {
     load.stop().await.check("a wiped server", &mut ensemble).await;
 }
 
+/// With rollback protection, all servers die while only the leader and a new disk have that disk's admission. The leader stays down.
+pub(crate) async fn a_new_disk_with_the_longest_log() {
+    let settings = "[replication]\nrollback_protection = true\nelection_timeout_ms = 3000\nleaderless_ms = 6000\n".into();
+    let mut ensemble = Ensemble::of(&EnsembleSpec { settings, ..EnsembleSpec::voters(5) });
+    let load = load(&ensemble, 10).await;
+    load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
+    let (leader, wiped) = (ensemble.wait_for_leader(), ensemble.wait_for_follower());
+    ensemble.kill(wiped);
+    ensemble.wipe(wiped);
+    for follower in ensemble.others(leader).into_iter().filter(|id| *id != wiped) {
+        ensemble.network.delay(leader, follower, Duration::from_secs(2));
+    }
+    ensemble.launch(wiped);
+    ensemble.wait_until_logged(leader, "admitting the new disk");
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    // The leader last, so that no election starts.
+    ensemble.others(leader).into_iter().chain([leader]).for_each(|id| ensemble.kill(id));
+    ensemble.network.heal();
+    ensemble.others(leader).into_iter().for_each(|id| ensemble.launch(id));
+    ensemble.wait_for_leader();
+    load.wait_for_writes(WRITES_BETWEEN_FAULTS).await;
+    println!("  the new disk has led: {}", ensemble.log(wiped).contains("leading with a new disk"));
+    ensemble.launch(leader);
+    ensemble.wait_until_all_admitted();
+    load.stop().await.check("a new disk with the longest log", &mut ensemble).await;
+}
+
 /// Replaces each disk in turn with an empty one, in two rounds. After the first round, the original data exists only as replicated
 /// copies.
 pub(crate) async fn every_disk_replaced() {

@@ -2,6 +2,7 @@
 //! create pairs of nodes in a multi, increment a shared counter, use shared registers and own ephemeral nodes.
 
 use crate::history::{History, Node, Observed, Outcome, Pair, Write};
+use crate::jepsen::JepsenLoad;
 use crate::process::despite_connection_loss;
 use falconer::sim::linear::{RegisterCall, RegisterReply, Registers};
 use rand::rngs::SmallRng;
@@ -44,6 +45,7 @@ impl Shared {
 pub(crate) struct Load {
     shared: Arc<Shared>,
     sessions: Vec<JoinHandle<Session>>,
+    jepsen: Option<JepsenLoad>,
 }
 
 /// Returns the outcome of a write that failed with `error`.
@@ -79,7 +81,7 @@ pub(crate) async fn connect(hosts: &str) -> zk::Client {
 }
 
 /// Creates a node unless it exists, retrying until that succeeds.
-async fn ensure(client: &zk::Client, path: &str) {
+pub(crate) async fn ensure(client: &zk::Client, path: &str) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match client.create(path, b"", &persistent()).await {
@@ -124,7 +126,7 @@ impl Load {
             despite_connection_loss(|| session.client.sync("/eph")).await.expect("no fault has been injected yet");
             running.push(tokio::spawn(session.work(pause)));
         }
-        Load { shared, sessions: running }
+        Load { shared, sessions: running, jepsen: JepsenLoad::start(hosts, pause, seed, sync_first).await }
     }
 
     /// Returns the milliseconds since the load started.
@@ -152,6 +154,9 @@ impl Load {
     /// Stops the load and waits for requests in flight, which needs a serving ensemble. Panics if a session panicked.
     pub(crate) async fn stop(self) -> History {
         self.shared.stop.store(true, Ordering::Relaxed);
+        if let Some(jepsen) = self.jepsen {
+            jepsen.stop().await;
+        }
         let mut history = History::default();
         for session in self.sessions {
             let mut session = session.await.expect("the session task did not panic");

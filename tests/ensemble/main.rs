@@ -13,6 +13,7 @@ mod crashes;
 mod disk_campaign;
 mod disks;
 mod history;
+mod jepsen;
 mod load;
 mod namespaces;
 mod partitions;
@@ -59,6 +60,7 @@ fn main() -> ExitCode {
     let trials = vec![
         trial("forged_histories_are_detected", checker_tests::forged_histories_are_detected),
         trial("lost_data_is_detected", checker_tests::lost_data_is_detected),
+        trial_if(jepsen::missing(), "bad_histories", jepsen::bad_histories),
         trial("one_command_starts_and_stops_an_ensemble", command::one_command),
         trial("no_server_outlives_the_command", command::no_orphans),
         trial("kill_9_of_the_leader", crashes::kill_9_of_the_leader),
@@ -70,11 +72,13 @@ fn main() -> ExitCode {
         trial_if(crashes::missing_other_build(), "an_upgrade_and_back", crashes::an_upgrade_and_back),
         trial("observers_whose_source_dies", crashes::observers_whose_source_dies),
         trial("a_wiped_server", crashes::a_wiped_server),
+        trial("a_new_disk_with_the_longest_log", crashes::a_new_disk_with_the_longest_log),
         trial("every_disk_replaced", crashes::every_disk_replaced),
         trial("linearizable_reads", crashes::linearizable_reads),
         trial("an_isolated_leader", partitions::an_isolated_leader),
         trial("one_way_partitions", partitions::one_way_partitions),
         trial("a_partition_between_two", partitions::a_partition_between_two),
+        trial("can_stop_without_a_link", partitions::can_stop_without_a_link),
         trial("resets_and_delays", partitions::resets_and_delays),
         root_trial(namespaces::missing(), "lost_packets", partitions::lost_packets),
         root_trial(volumes::missing_power_loss(), "power_loss", disks::power_loss),

@@ -69,6 +69,28 @@ pub(crate) async fn a_partition_between_two() {
     load.stop().await.check("a partition between two", &mut ensemble).await;
 }
 
+/// The leader must not stop while its followers cannot reach each other, whichever server is asked.
+pub(crate) async fn can_stop_without_a_link() {
+    let mut ensemble = Ensemble::start();
+    let leader = ensemble.wait_for_leader();
+    let [one, other] = ensemble.others(leader)[..] else { unreachable!("there are three servers") };
+    let says = |ensemble: &Ensemble, asked, id: u16, text| {
+        let mut command = std::process::Command::new(crate::process::binary());
+        command.args(["status", "--can-stop", &id.to_string(), "--server", &ensemble.address(asked)]);
+        String::from_utf8_lossy(&command.output().expect("the binary runs").stdout).contains(text).then_some(())
+    };
+    ensemble.wait_for("the leader can stop", |ensemble| says(ensemble, leader, leader, "can be stopped"));
+    ensemble.wait_for("server 99 is unknown", |ensemble| says(ensemble, leader, 99, "it is not a member"));
+    ensemble.network.isolate(one, [other]);
+    ensemble.wait_for("the missing link is named", |ensemble| says(ensemble, leader, leader, "have no link to each other"));
+    for asked in [one, other] {
+        ensemble.wait_for("a follower says no", |ensemble| says(ensemble, asked, leader, "are not ready"));
+    }
+    ensemble.wait_for("a follower can stop", |ensemble| says(ensemble, leader, one, "can be stopped"));
+    ensemble.network.heal();
+    ensemble.wait_for("the leader can stop again", |ensemble| says(ensemble, leader, leader, "can be stopped"));
+}
+
 /// Delays links and repeatedly resets them, also in the middle of frames.
 pub(crate) async fn resets_and_delays() {
     let mut ensemble = Ensemble::start();
