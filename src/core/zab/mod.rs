@@ -435,8 +435,8 @@ impl Zab {
 
     // ---- membership
 
-    /// Returns the server id and disk id of this leader or a caught-up learner that needs an `Admit` record, once per attempt. Observers are admitted
-    /// too, so that they count as soon as they are promoted.
+    /// Returns the server id and disk id of this leader or a caught-up learner that needs an `Admit` record, once per attempt. Observers
+    /// are admitted too, so that they count as soon as they are promoted.
     pub fn next_admission(&mut self) -> Option<(u16, u128)> {
         self.role.leader_mut()?.next_admission(&self.cx)
     }
