@@ -9,7 +9,7 @@ use falconer_wire::limits::{PEER_WINDOW_BYTES, SNAPSHOT_CHUNK_BYTES};
 /// transfer may start a second one.
 const UNSTORED_BYTES_MAX: u64 = 2 * (PEER_WINDOW_BYTES + SNAPSHOT_CHUNK_BYTES) as u64;
 
-#[derive(Default)]
+#[derive(Clone, Default, Debug)]
 pub(super) struct SnapshotFetch {
     transfer: Option<Transfer>,
     /// Number of writes in flight, of any transfer.
@@ -18,6 +18,7 @@ pub(super) struct SnapshotFetch {
     is_finishing: bool,
 }
 
+#[derive(Clone, Debug)]
 struct Transfer {
     pointer: SnapshotPointer,
     /// `stored <= received <= pointer.bytes`

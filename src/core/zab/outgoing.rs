@@ -5,7 +5,7 @@
 
 use crate::log::snapshot::SnapshotPointer;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotSend {
     pub pointer: SnapshotPointer,
     window_bytes: u64,
