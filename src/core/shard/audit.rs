@@ -4,10 +4,10 @@
 //! ```text
 //! session=0x1  user=CN=alice,127.0.0.1  ip=127.0.0.1  operation=create  znode=/a  znode_type=persistent  result=success
 //! ```
-//! Lines never contain node data, passwords, password hashes, or control characters that could forge a line.
+//! Lines never contain node data, passwords, password hashes, or control characters that could forge a line. Their size is proportional
+//! to the request: long identities are logged once per connection, and truncated on the lines that would repeat them.
 
 use super::conn::ClientConn;
-use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
 use crate::handoff::message::SequencerResponse;
 use crate::id_map::IdMap;
@@ -25,8 +25,14 @@ const REQUEST_LOST_MS: u64 = 60_000;
 /// Interval between scans for lost requests.
 const SCAN_INTERVAL_MS: u64 = 10_000;
 
+/// Length at which the `user` field is truncated.
+const USERS_BYTES_MAX: usize = 1024;
+/// The same for a multi of at least [`BULK_CHANGES_MIN`] operations, each of which has a line.
+const BULK_USERS_BYTES_MAX: usize = 256;
+const BULK_CHANGES_MIN: usize = 1000;
+
 /// Size of the lines of one loop iteration above which denied reads are only counted. One request or event can cause thousands of
-/// denials, and each line repeats the client's identities.
+/// denials.
 const DENIED_LINES_BYTES_MAX: usize = 1 << 20;
 
 /// The opcode and path of each read that an ACL denied within one request. `None` if the audit log is disabled.
@@ -63,6 +69,8 @@ struct AuditedRequest {
 pub(super) struct ShardAuditLog {
     /// Requests in flight, by connection and sequence number.
     in_flight: IdMap<(ConnId, u32), AuditedRequest>,
+    /// For connections whose `user` field was truncated: how many of their identities have been logged in full.
+    logged_identities: IdMap<ConnId, usize>,
     next_scan_ms: u64,
     lines: String,
     /// Denied reads that have no line in `lines`.
@@ -73,7 +81,8 @@ pub(super) struct ShardAuditLog {
 
 impl ShardAuditLog {
     pub(super) fn new(server_user: Option<String>) -> ShardAuditLog {
-        ShardAuditLog { in_flight: IdMap::default(), next_scan_ms: 0, lines: String::new(), omitted: 0, server_user }
+        let (in_flight, logged_identities) = Default::default();
+        ShardAuditLog { in_flight, logged_identities, next_scan_ms: 0, lines: String::new(), omitted: 0, server_user }
     }
 
     /// Callers check this before they report a request or a transaction.
@@ -104,7 +113,8 @@ impl ShardAuditLog {
             other => (audited_change(other).into_iter().collect(), false),
         };
         if !parts.is_empty() {
-            let audited = AuditedRequest { at_ms: now_ms, client_fields: client_fields(conn), parts, is_multi };
+            let users_bytes_max = if parts.len() < BULK_CHANGES_MIN { USERS_BYTES_MAX } else { BULK_USERS_BYTES_MAX };
+            let audited = AuditedRequest { at_ms: now_ms, client_fields: self.client_fields(conn, users_bytes_max), parts, is_multi };
             self.in_flight.insert((conn.id, sequence), audited);
         }
     }
@@ -155,7 +165,8 @@ impl ShardAuditLog {
 
     fn log_failure(&mut self, conn: &ClientConn, operation: &str, path: Option<&str>) {
         if self.is_enabled() {
-            self.line(&format!("{}\toperation={operation}", client_fields(conn)), path, "", "failure");
+            let client_fields = self.client_fields(conn, USERS_BYTES_MAX);
+            self.line(&format!("{client_fields}\toperation={operation}"), path, "", "failure");
         }
     }
 
@@ -190,6 +201,25 @@ impl ShardAuditLog {
         self.line(&format!("{server_fields}\toperation=ephemeralZNodeDeletionOnSessionCloseOrExpire"), Some(path), "", "success");
     }
 
+    pub(super) fn on_conn_closed(&mut self, conn: ConnId) {
+        self.logged_identities.remove(&conn);
+    }
+
+    /// Returns the fields that identify the client. Before it truncates the identities, it logs those that have no line of their own yet.
+    fn client_fields(&mut self, conn: &ClientConn, users_bytes_max: usize) -> String {
+        let fields = |users: &str| format!("session=0x{:x}\tuser={users}\tip={}", conn.session, conn.peer.ip().to_canonical());
+        let ids = conn.ids.list();
+        let (listed, is_complete) = users(ids, users_bytes_max);
+        if is_complete {
+            return fields(&listed);
+        }
+        let logged = self.logged_identities.insert(conn.id, ids.len()).unwrap_or(0);
+        if logged < ids.len() {
+            self.line(&format!("{}\toperation=identities", fields(&users(&ids[logged..], usize::MAX).0)), None, "", "success");
+        }
+        fields(&(listed + "..."))
+    }
+
     fn server_user(&self) -> String {
         strip_controls(self.server_user.as_deref().unwrap_or_default())
     }
@@ -200,14 +230,21 @@ impl ShardAuditLog {
     }
 }
 
-fn client_fields(conn: &ClientConn) -> String {
-    format!("session=0x{:x}\tuser={}\tip={}", conn.session, users(&conn.ids), conn.peer.ip().to_canonical())
-}
-
-/// Lists all identities. A `digest` identity is reduced to its user name.
-fn users(ids: &Identities) -> String {
-    let names = ids.list().iter().map(|AuthId { scheme, id }| if scheme == "digest" { id.split(':').next().unwrap_or("") } else { id });
-    strip_controls(&names.filter(|name| !name.is_empty()).collect::<Vec<_>>().join(","))
+/// Lists identities up to `bytes_max`, and returns whether that is all of them. A `digest` identity is reduced to its user name.
+fn users(ids: &[AuthId], bytes_max: usize) -> (String, bool) {
+    let mut listed = String::new();
+    for AuthId { scheme, id } in ids {
+        let name = if scheme == "digest" { id.split(':').next().unwrap_or("") } else { id };
+        if !listed.is_empty() && !name.is_empty() {
+            listed.push(',');
+        }
+        let end = name.floor_char_boundary(bytes_max.saturating_sub(listed.len()));
+        listed.push_str(&name[..end]);
+        if end < name.len() {
+            return (strip_controls(&listed), false);
+        }
+    }
+    (strip_controls(&listed), true)
 }
 
 /// Removes control characters, which include the field and line separators.

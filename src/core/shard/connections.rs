@@ -116,6 +116,7 @@ impl Shard {
         self.delivery.on_conn_closed(conn.id);
         self.end_feed(conn.id);
         self.end_replay(conn.id);
+        self.audit.on_conn_closed(conn.id);
         self.scheduler.orphan_writes(conn, self.now_ms);
         if conn.backlog.has_placeholder() {
             self.long_reads.cancel(conn.id);

@@ -64,3 +64,24 @@ fn a_write_is_audited_even_if_its_client_disconnects() {
     let ended = ["user=zk operation=ephemeralZNodeDeletionOnSessionCloseOrExpire znode=/a result=success"];
     assert_eq!(lines(&mut server, 0), ended, "once on each server");
 }
+
+#[test]
+fn long_identities_are_logged_once_and_then_truncated() {
+    let mut server = audited();
+    let client = server.session(0);
+    server.call(client, &create("/a"));
+    lines(&mut server, 0);
+    let log_in = |server: &mut SoloServer, user: &str| {
+        server.call(client, &Request::Auth { scheme: "digest".into(), credentials: Some(format!("{user}:x").as_bytes()) });
+    };
+    let (user, raw) = ("é".repeat(30_000), MultiOps::encode_ops(&vec![set("/a", -1); 2000]));
+    let line = |users: &str, rest: &str| format!("user={users} ip=127.0.0.1 operation={rest} result=success");
+    let set_line = |letters: usize| line(&format!("127.0.0.1,{}...", "é".repeat(letters)), "setData znode=/a");
+    log_in(&mut server, &user);
+    server.large_step(client, &Request::Multi(MultiOps::from_encoded(&raw).unwrap()));
+    assert!(lines(&mut server, 0) == [vec![line(&format!("127.0.0.1,{user}"), "identities")], vec![set_line(123); 2000]].concat());
+
+    log_in(&mut server, "alice");
+    (0..2).for_each(|_| drop(server.call(client, &set("/a", -1))));
+    assert_eq!(lines(&mut server, 0), [line("alice", "identities"), set_line(507), set_line(507)]);
+}
