@@ -50,6 +50,11 @@ pub fn may_take(all: u64, most: u64, own: u64, price: u64) -> bool {
     all < most || own + price <= SMALL_SHARE
 }
 
+/// Returns how much of a shared `budget` one connection may hold while the others hold `used_by_others`: three quarters of what they leave.
+pub(crate) fn share_of(budget: usize, used_by_others: usize) -> usize {
+    budget.saturating_sub(used_by_others) / 4 * 3
+}
+
 /// Returns an upper bound on the cost of a write. `bytes`: the size of its record.
 pub fn of_write(state: &TreeView, session: i64, request: &Request<'_>, bytes: usize) -> u64 {
     let steps = match request {

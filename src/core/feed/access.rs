@@ -8,6 +8,7 @@
 
 use super::batch::{AclIndex, ChangeBatch, RecordedChange};
 use super::deleted::DeletedAcls;
+use super::look_ahead::LookAhead;
 use crate::cost;
 use crate::tree::{AclId, NodeRef, TreeView, path};
 use falconer_wire::record::Acl;
@@ -21,6 +22,7 @@ const CHECKED_ENTRIES_MAX: usize = 4;
 pub(crate) struct ChangeAccess<'a> {
     view: &'a TreeView,
     deleted: &'a DeletedAcls,
+    ahead: Option<&'a LookAhead>,
     permits: &'a dyn Fn(&[Acl]) -> bool,
     /// The reader is known to pass every ACL in `view`.
     reads_whole_tree: bool,
@@ -28,10 +30,15 @@ pub(crate) struct ChangeAccess<'a> {
 }
 
 impl<'a> ChangeAccess<'a> {
-    pub(super) fn new(view: &'a TreeView, deleted: &'a DeletedAcls, permits: &'a dyn Fn(&[Acl]) -> bool) -> ChangeAccess<'a> {
+    pub(super) fn new(
+        view: &'a TreeView,
+        deleted: &'a DeletedAcls,
+        ahead: Option<&'a LookAhead>,
+        permits: &'a dyn Fn(&[Acl]) -> bool,
+    ) -> ChangeAccess<'a> {
         let passes = |acl: &[Acl]| acl.len() <= CHECKED_ENTRIES_MAX && permits(acl);
         let reads_whole_tree = view.closed_acls(CHECKED_ACLS_MAX).is_some_and(|mut acls| acls.all(passes));
-        ChangeAccess { view, deleted, permits, reads_whole_tree, work: Cell::new(0) }
+        ChangeAccess { view, deleted, ahead: ahead.filter(|ahead| !ahead.is_empty()), permits, reads_whole_tree, work: Cell::new(0) }
     }
 
     /// Returns whether an ACL that was recorded with a change lets the reader read.
@@ -43,7 +50,11 @@ impl<'a> ChangeAccess<'a> {
     /// `is_requested`: whether the reader has named a path itself. It holds for `path` or for an ancestor.
     #[inline]
     pub(crate) fn can_read(&self, path: &str, change: &RecordedChange, is_requested: impl Fn(&str) -> bool) -> Option<bool> {
-        if self.reads_whole_tree && self.deleted.is_empty() { Some(true) } else { self.check_ancestry(path, change, &is_requested) }
+        if self.reads_whole_tree && self.deleted.is_empty() && self.ahead.is_none() {
+            Some(true)
+        } else {
+            self.check_ancestry(path, change, &is_requested)
+        }
     }
 
     fn check_ancestry(&self, mut path: &str, change: &RecordedChange, is_requested: &dyn Fn(&str) -> bool) -> Option<bool> {
@@ -67,6 +78,7 @@ impl<'a> ChangeAccess<'a> {
         self.work.set(self.work.get() + cost::LOOKUP + path.len() as u64);
         node.is_none_or(|node| node.acl_id() == AclId::OPEN || (self.permits)(self.view.acl(node.acl_id())))
             && self.deleted.last_acl(path, change.id(), self.view.applied()).is_none_or(self.permits)
+            && !self.ahead.is_some_and(|ahead| ahead.denies(path, change.id()))
     }
 
     pub(super) fn work(&self) -> u64 {

@@ -136,17 +136,15 @@ impl<D: Disk> FeedArchive<D> {
         let mut may_backfill = true;
         // Each step takes the lock anew and writes first, so a long search does not make the queue overflow.
         ArchiveReply(loop {
-            let (indexed_after, complete_after) = (self.hub.indexed().0, self.hub.deleted().complete_after());
+            let indexed_after = self.hub.indexed().0;
             let mut state = self.written(now_ms);
             let files = &mut state.files;
-            let oldest = files.start().max(complete_after);
+            let oldest = files.start();
             let watermark = read.watermark_of.and_then(|session| files.watermark(session));
             if watermark.is_none() && indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
                 let start = files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
                 start.into_iter().for_each(|start| self.hub.on_indexed(start, indexed_after));
-            } else if watermark.is_some()
-                || read.watermark_of.is_some() && !(may_backfill && (complete_after..oldest).contains(&read.after))
-            {
+            } else if watermark.is_some() || read.watermark_of.is_some() && !(may_backfill && read.after < oldest) {
                 break ArchiveOutcome::Watermark(watermark);
             } else if read.after >= files.end().zxid.max(oldest) {
                 break ArchiveOutcome::NotYet;
@@ -154,7 +152,7 @@ impl<D: Disk> FeedArchive<D> {
                 if let Some(batches) = files.read(&self.disk, read.after) {
                     break ArchiveOutcome::Batches(batches);
                 }
-            } else if read.after < complete_after || !std::mem::take(&mut may_backfill) {
+            } else if !std::mem::take(&mut may_backfill) {
                 break ArchiveOutcome::Failed(FeedError::TooOld { oldest });
             } else if let Some(start) = Backfill::find_start(&self.disk, &source, read.after) {
                 // A quorum can commit a batch before it is durable here.

@@ -1,7 +1,7 @@
 //! The node changes of one committed batch, encoded once for all consumers, with the ACLs that the nodes had at the time.
 
 use super::feed_position;
-use crate::tree::OpResult;
+use crate::tree::{OpResult, TreeView};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedPosition};
 use falconer_wire::jute::{JuteReader, Malformed, write_bool, write_buffer, write_i32, write_i64, write_string};
@@ -16,6 +16,8 @@ use std::sync::Arc;
 const PATH_AT: usize = 5;
 /// Size of a [`RecordedChange`] in the change files.
 const STORED_CHANGE_BYTES: usize = 32;
+/// The data that accompanies a setACL is never left out if it is shorter than this.
+pub(super) const SHARED_DATA_BYTES_MIN: usize = 512;
 
 /// A node's data and Stat.
 pub(super) type NodeState<'a> = (Option<&'a [u8]>, Stat);
@@ -128,11 +130,38 @@ impl ChangeBatch {
         Some(FeedChange { kind: FeedChangeKind::Existing, path: self.path(change), data: r.buffer().ok()?, stat: Stat::decode(r).ok() })
     }
 
-    /// Returns whether the recorder has left out the node's data to save memory.
+    /// Returns whether the node's data has been left out to save memory.
     #[inline]
     pub(crate) fn lacks_data(&self, change: &RecordedChange) -> bool {
         change.kind == FeedChangeKind::AclChanged
             && matches!(self.decoded(change), FeedChange { data: None, stat: Some(stat), .. } if stat.data_length > 0)
+    }
+
+    /// Returns a change that [lacks its data](ChangeBatch::lacks_data) with that data, if `tree` or an earlier change of the batch has it.
+    pub(crate) fn completed<'a>(&'a self, change: &RecordedChange, tree: &'a TreeView) -> Option<FeedChange<'a>> {
+        let own = self.decoded(change);
+        let version = |stat: Stat| (stat.mzxid, stat.version);
+        let is_same_version = |stat: Option<Stat>| stat.map(version) == own.stat.map(version);
+        let in_batch = || {
+            let earlier = self.changes[..change.number as usize].iter().filter(|earlier| self.path(earlier) == own.path);
+            earlier.map(|earlier| self.decoded(earlier)).rfind(|earlier| earlier.data.is_some() && is_same_version(earlier.stat))?.data
+        };
+        let in_tree = tree.find(own.path).filter(|node| is_same_version(Some(node.stat()))).and_then(|node| node.data());
+        Some(FeedChange { data: Some(in_tree.or_else(in_batch)?), ..own })
+    }
+
+    /// Returns the batch without what was copied from the tree: previous values, and large data that accompanies a setACL.
+    pub(super) fn without_copies(&self) -> ChangeBatch {
+        let mut encoded = Vec::new();
+        let mut shorten = |change: &RecordedChange| {
+            let (start, own) = (encoded.len(), self.decoded(change));
+            let is_needed = |data: &&[u8]| change.kind != FeedChangeKind::AclChanged || data.len() < SHARED_DATA_BYTES_MIN;
+            FeedChange { data: own.data.filter(is_needed), ..own }.encode(&mut encoded);
+            RecordedChange { previous_bytes: 0, encoded: start..encoded.len(), ..*change }
+        };
+        let changes = self.changes.iter().map(&mut shorten).collect();
+        encoded.shrink_to_fit();
+        ChangeBatch { changes, encoded, marks: self.marks.clone(), protected: self.protected.clone(), acls: self.acls.clone(), ..*self }
     }
 
     #[inline]

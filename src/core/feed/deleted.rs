@@ -1,7 +1,8 @@
 //! The last ACLs of deleted nodes, which the tree no longer has but which still decide whether a consumer sees their earlier changes.
 //!
 //! Only a *protected* deletion needs an entry: the node's last ACL is not the open one, and the node has had a setACL or a child. For any
-//! other node, the ACL that each change carries says the same. When the index is full, the history before its oldest entry is given up.
+//! other node, the ACL that each change carries says the same. When the index is full, it drops its oldest entries, and a reader
+//! that is behind them finds those deletions for itself (`look_ahead`).
 
 use super::batch::{ChangeBatch, ChangeId, acl_bytes};
 use falconer_wire::record::Acl;

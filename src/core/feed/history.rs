@@ -3,7 +3,7 @@
 //! A cursor advances only along consecutive batches that the shard has applied, so a reader never skips a change or sees an uncommitted
 //! one. Where batches are missing, the scan stops and the reader fetches them from the archive.
 
-use super::{ChangeAccess, ChangeBatch, FeedHub, RecordedChange, feed_position};
+use super::{ChangeAccess, ChangeBatch, FeedHub, LookAhead, ReaderScope, RecordedChange, feed_position};
 use crate::tree::TreeView;
 use falconer_wire::batch::Batch;
 use falconer_wire::feed::{FeedError, FeedPosition};
@@ -65,9 +65,16 @@ pub(crate) enum ScanOutcome {
     CaughtUp,
     /// The reader or the budget stopped the scan.
     Paused,
-    /// The changes after the cursor are not in memory.
-    Missing,
+    /// The changes after this zxid are not in memory.
+    Missing(Zxid),
     Failed(FeedError),
+}
+
+/// What a scan has done, apart from visiting changes.
+pub(crate) struct ScanWork {
+    pub work: u64,
+    /// The cursor's position was found in the history.
+    pub has_checked_cursor: bool,
 }
 
 /// Consecutive batches, oldest first.
@@ -179,16 +186,26 @@ impl ChangeHistory {
     }
 
     /// Passes the changes of each transaction after the cursor to `visit`, until it returns false, and advances the cursor past them. Also
-    /// returns the work done, excluding that of `visit`. `view` is the shard's tree, and `permits` checks an ACL for the reader. Must not be
-    /// called while the shard applies a batch.
+    /// returns the work done, excluding that of `visit`. `view` is the shard's tree, and `ahead` is kept by the reader between scans.
+    /// Must not be called while the shard applies a batch.
     pub(crate) fn scan(
         &self,
-        cursor: &mut ChangeCursor,
-        (view, permits): (&TreeView, ReadCheck<'_>),
+        (cursor, ahead): (&mut ChangeCursor, &mut Option<Box<LookAhead>>),
+        (view, scope): (&TreeView, ReaderScope<'_>),
         mut visit: impl FnMut(&ChangeBatch, &[RecordedChange], &ChangeAccess<'_>) -> bool,
-    ) -> (ScanOutcome, u64) {
-        let (deleted, mut steps) = (self.hub.deleted(), 0);
-        let access = ChangeAccess::new(view, &deleted, permits);
+    ) -> (ScanOutcome, ScanWork) {
+        let (deleted, mut steps, mut ahead_work) = (self.hub.deleted(), 0, 0);
+        let unindexed_until = deleted.complete_after().min(self.tip.zxid);
+        if cursor.position.zxid < unindexed_until {
+            ahead.take_if(|ahead| ahead.until < cursor.position.zxid);
+            let ahead = ahead.get_or_insert_with(|| Box::new(LookAhead::new(self.hub.clone(), cursor.position.zxid)));
+            if let Err(outcome) = self.look_ahead(ahead, unindexed_until, scope, &mut ahead_work) {
+                return (outcome, ScanWork { work: ahead_work, has_checked_cursor: false });
+            }
+        } else {
+            *ahead = None;
+        }
+        let access = ChangeAccess::new(view, &deleted, ahead.as_deref(), scope.permits);
         let mut visit = |batch: &ChangeBatch, group: &[RecordedChange]| visit(batch, group, &access) && access.work() < TURN_WORK_MAX;
         // The ACLs that protected the changes before a restore are lost with the old tree.
         let restore = deleted.restore_after(cursor.position.zxid).filter(|at| *at <= self.tip.zxid);
@@ -197,11 +214,11 @@ impl ChangeHistory {
             if after == self.tip.zxid {
                 break self.check(cursor, self.tip).map_or_else(ScanOutcome::Failed, |()| ScanOutcome::CaughtUp);
             }
-            let Some(run) = self.run_after(after).filter(|_| after >= deleted.complete_after()) else {
+            let Some(run) = self.run_after(after) else {
                 if let Some(first) = self.recent.batches.front().filter(|_| steps > 0 && mutant!(FeedSkipsToLive)) {
                     *cursor = ChangeCursor::at(first.start);
                 }
-                break ScanOutcome::Missing;
+                break ScanOutcome::Missing(after);
             };
             // The archive may be ahead of this shard.
             let mut batches = run.after(after).take_while(|batch| batch.end.zxid <= self.tip.zxid);
@@ -210,7 +227,25 @@ impl ChangeHistory {
             }
             assert!(cursor.position.zxid > after, "a cursor is never ahead of its shard");
         };
-        (outcome, steps * STEP_WORK + access.work())
+        let has_checked_cursor = steps > 0 || outcome == ScanOutcome::CaughtUp;
+        (outcome, ScanWork { work: ahead_work + steps * STEP_WORK + access.work(), has_checked_cursor })
+    }
+
+    /// Examines batches until `ahead` has every protected deletion up to `needed_until`, or returns why it has to stop.
+    #[cold]
+    fn look_ahead(&self, ahead: &mut LookAhead, needed_until: Zxid, scope: ReaderScope<'_>, work: &mut u64) -> Result<(), ScanOutcome> {
+        if ahead.target < needed_until {
+            ahead.target = self.tip.zxid;
+        }
+        while ahead.until < ahead.target {
+            if *work >= TURN_WORK_MAX {
+                return Err(ScanOutcome::Paused);
+            }
+            let batch =
+                self.run_after(ahead.until).and_then(|run| run.after(ahead.until).next()).ok_or(ScanOutcome::Missing(ahead.until))?;
+            *work += STEP_WORK + ahead.add(batch, scope).ok_or(ScanOutcome::Failed(FeedError::TooOld { oldest: needed_until }))?;
+        }
+        Ok(())
     }
 
     /// Returns `None` if the scan continues with the next batch.

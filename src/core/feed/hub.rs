@@ -4,17 +4,19 @@
 
 use super::deleted::DeletedAcls;
 use super::{ChangeBatch, ChangeRecorder, feed_position};
+use crate::cost;
 use crate::tree::TreeState;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::feed::FeedPosition;
+use falconer_wire::limits::SMALL_SHARE;
 use falconer_wire::zxid::Zxid;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 
 /// The queue for the change files may hold this much even if the buffer is smaller. Both hold the same copies.
 const QUEUE_BYTES_MIN: usize = 8 << 20;
-/// The ACLs of deleted nodes may take half as much memory as the buffer, and at least this much.
-const DELETED_BYTES_MIN: usize = 256 << 10;
+/// The readers that look ahead may take as much memory as the buffer, and at least this much.
+const LOOK_AHEAD_BYTES_MIN: usize = 8 << 20;
 
 /// Settings of the buffer of recent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,6 +65,8 @@ struct RecordedRange {
     /// The batches that the archive has yet to write. A gap makes it discard everything older.
     queue: Vec<Arc<ChangeBatch>>,
     queue_bytes: usize,
+    /// The part of `queue_bytes` that was queued without copies from the tree, because the queue was full.
+    lean_bytes: usize,
 }
 
 #[derive(Default)]
@@ -74,6 +78,7 @@ pub struct FeedHub {
     range: Mutex<RecordedRange>,
     /// Locked for writing only for the few batches that add to it, so readers rarely delay the pipeline.
     deleted: RwLock<DeletedAcls>,
+    look_ahead_bytes: AtomicUsize,
     wake_writer: OnceLock<Box<dyn Fn() + Send + Sync>>,
     stats: Mutex<FeedStats>,
 }
@@ -83,7 +88,7 @@ impl FeedHub {
         FeedHub { config, ..FeedHub::default() }
     }
 
-    /// Limits the node data that the record of one batch copies from the tree: see `recorder`. Call before the server starts.
+    /// Limits the previous values that the record of one batch copies from the tree: see `recorder`. Call before the server starts.
     pub fn limit_copies(&self, bytes_max: usize) {
         self.copy_bytes_max.set(bytes_max).expect("the limit is set once");
     }
@@ -129,13 +134,18 @@ impl FeedHub {
         self.enqueue(self.range(), batch.clone());
     }
 
-    fn enqueue(&self, mut range: MutexGuard<'_, RecordedRange>, batch: Arc<ChangeBatch>) {
+    fn enqueue(&self, mut range: MutexGuard<'_, RecordedRange>, mut batch: Arc<ChangeBatch>) {
         if (range.end.zxid, range.end.chain) != (batch.start.zxid, batch.start.chain) {
             range.indexed_after = batch.start.zxid;
         }
         range.end = batch.end;
+        if range.lean_bytes > self.queue_bytes_max() {
+            (range.queue, range.queue_bytes, range.lean_bytes, range.has_overflowed) = (Vec::new(), 0, 0, true);
+        }
+        // Small writes can produce copies faster than any disk takes them. The rest of a batch is about as large as its log write.
         if range.queue_bytes > self.queue_bytes_max() {
-            (range.queue, range.queue_bytes, range.has_overflowed) = (Vec::new(), 0, true);
+            batch = Arc::new(batch.without_copies());
+            range.lean_bytes += batch.memory_bytes();
         }
         let before = range.queue_bytes;
         range.queue_bytes += batch.memory_bytes();
@@ -160,7 +170,7 @@ impl FeedHub {
 
     pub(super) fn take_queue(&self) -> Vec<Arc<ChangeBatch>> {
         let mut range = self.range();
-        range.queue_bytes = 0;
+        (range.queue_bytes, range.lean_bytes) = (0, 0);
         std::mem::take(&mut range.queue)
     }
 
@@ -202,12 +212,24 @@ impl FeedHub {
     /// Adds what a batch has deleted to [`DeletedAcls`].
     pub(super) fn index(&self, batch: &ChangeBatch) {
         if batch.is_restore || !batch.protected.is_empty() {
-            self.deleted.write().expect("lock poisoned").add(batch, (self.config.buffer_bytes / 2).max(DELETED_BYTES_MIN));
+            self.deleted.write().expect("lock poisoned").add(batch, self.config.buffer_bytes / 2);
         }
     }
 
     pub(super) fn deleted(&self) -> RwLockReadGuard<'_, DeletedAcls> {
         self.deleted.read().expect("lock poisoned")
+    }
+
+    /// Reserves more memory for a reader that has `own_bytes`, unless that exceeds its share.
+    pub(super) fn reserve_look_ahead(&self, own_bytes: usize, bytes: usize) -> bool {
+        let (all_bytes, bytes_max) = (self.look_ahead_bytes.load(Ordering::Relaxed), self.config.buffer_bytes.max(LOOK_AHEAD_BYTES_MIN));
+        let has_room = own_bytes + bytes <= cost::share_of(bytes_max, all_bytes - own_bytes).max(SMALL_SHARE as usize);
+        self.look_ahead_bytes.fetch_add(if has_room { bytes } else { 0 }, Ordering::Relaxed);
+        has_room
+    }
+
+    pub(super) fn release_look_ahead(&self, bytes: usize) {
+        self.look_ahead_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Returns the zxids between which [`DeletedAcls`] has seen every batch.
@@ -234,7 +256,7 @@ impl FeedHub {
 
     pub fn stats(&self) -> FeedStats {
         let (stats, stored) = (*self.stats.lock().expect("lock poisoned"), self.range().stored.filter(|_| self.is_recording()));
-        FeedStats { oldest: stored.map_or(stats.oldest, |(start, _)| start.max(self.deleted().complete_after())), ..stats }
+        FeedStats { oldest: stored.map_or(stats.oldest, |(start, _)| start), ..stats }
     }
 
     pub(crate) fn update_stats(&self, update: impl FnOnce(&mut FeedStats)) {

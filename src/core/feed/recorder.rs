@@ -1,9 +1,10 @@
 //! Records the node changes of a batch while its transactions are applied.
 //!
 //! Previous values, and the data that accompanies a setACL, are copied from the tree, so small transactions can make a large record. Once
-//! a batch has used up its budget for such copies, they are left out. A consumer that needs the data of such a setACL gets a final error.
+//! a batch has used up its budget for previous values, they are left out. The data of a setACL was charged when the write was admitted
+//! (`cost::of_write`), and a batch holds each version of a large node once, however often its ACL is set.
 
-use super::batch::{AclIndex, ChangeBatch, NodeState};
+use super::batch::{AclIndex, ChangeBatch, NodeState, SHARED_DATA_BYTES_MIN};
 use crate::tree::owner::NodeOwner;
 use crate::tree::replacement::PARTS;
 use crate::tree::{AclId, ApplyOptions, ApplyOutput, ChangeKind, ChangePath, NodeRef, OpResult, TreeState, TreeView, TxnPrefetcher, path};
@@ -84,6 +85,8 @@ pub(crate) struct ChangeRecorder {
     acl_indexes: BTreeMap<usize, AclIndex>,
     saved: SavedNodes,
     copy_bytes_left: usize,
+    /// The path and mzxid of the large nodes whose data a setACL has copied.
+    copied_versions: BTreeSet<(Box<str>, i64)>,
 }
 
 impl ChangeRecorder {
@@ -94,6 +97,7 @@ impl ChangeRecorder {
             acl_indexes: BTreeMap::new(),
             saved: SavedNodes::default(),
             copy_bytes_left: copy_bytes_max,
+            copied_versions: BTreeSet::new(),
         }
     }
 
@@ -230,7 +234,9 @@ impl ChangeRecorder {
                 && let Some(node) = tree.find(path).filter(|_| is_reported(path))
             {
                 let acls = (self.index_of(tree, node.acl_id()), previous_acl);
-                let data = node.data().filter(|data| self.may_copy(data));
+                let data = node
+                    .data()
+                    .filter(|data| data.len() < SHARED_DATA_BYTES_MIN || self.copied_versions.insert((path.into(), node.stat().mzxid)));
                 self.batch.push(txn, FeedChangeKind::AclChanged, path, Some((data, node.stat())), acls);
             }
         }

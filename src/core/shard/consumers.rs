@@ -5,7 +5,7 @@
 
 use super::readers::{Reader, ReaderQueue};
 use crate::conn_id::ConnId;
-use crate::feed::{ChangeBatch, ChangeCursor, SubtreeWalk};
+use crate::feed::{ChangeBatch, ChangeCursor, LookAhead, SubtreeWalk};
 use crate::tree::path;
 use falconer_wire::feed::{FeedFilter, FeedPosition};
 use falconer_wire::limits::BATCH_TXNS_MAX;
@@ -96,6 +96,7 @@ pub(super) struct Consumer {
     pub paths: FeedPaths,
     pub filter: FeedFilter,
     pub cursor: ChangeCursor,
+    pub ahead: Option<Box<LookAhead>>,
     /// The rest of the snapshot, which precedes the cursor.
     pub snapshot: Option<SubtreeWalk>,
     /// Bytes that may still be sent. `i64::MAX` is never reduced.
@@ -190,7 +191,7 @@ impl Consumers {
     /// Lists a consumer that has caught up.
     pub(super) fn set_idle(&mut self, id: ConnId) {
         let Some(consumer) = find(&mut self.by_conn, id).filter(|consumer| !consumer.is_idle) else { return };
-        consumer.is_idle = true;
+        (consumer.is_idle, consumer.ahead) = (true, None);
         self.idle_count += 1;
         self.by_path.get_mut(&consumer.paths.top).expect("every consumer is counted").idle[consumer.paths.idle_list()].push(id);
     }

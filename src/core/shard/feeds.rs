@@ -13,13 +13,14 @@ use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::feed::{
-    ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck, RecordedChange, ScanOutcome, SubtreeWalk,
+    ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck, ReaderScope, RecordedChange, ScanOutcome, SubtreeWalk,
 };
 use crate::tree::{TreeView, path};
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
     ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedRequest, FeedSelection, FeedStart,
 };
+use falconer_wire::limits::TURN_WORK_MAX;
 use falconer_wire::record::Acl;
 use falconer_wire::request::Request;
 use falconer_wire::response;
@@ -127,6 +128,7 @@ impl Shard {
             paths,
             filter,
             cursor,
+            ahead: None,
             credit_bytes: if params.credit_bytes == 0 { i64::MAX } else { params.credit_bytes.into() },
             progress_ms: if params.progress_ms == 0 { PROGRESS_DEFAULT_MS } else { params.progress_ms.into() },
             reported: None,
@@ -204,11 +206,11 @@ impl Shard {
             conn.move_event(message);
             self.metrics.stats.sent_besides += 1;
         }
-        let (after, is_resuming) = (consumer.cursor.position.zxid, consumer.cursor.is_exact());
+        let is_resuming = consumer.cursor.is_exact();
         self.consumers.count_changes_sent(changes);
         match outcome {
             ScanOutcome::Paused => return ReaderWait::Turn,
-            ScanOutcome::Missing => return ReaderWait::Archive(ArchiveRead { after, is_resuming, watermark_of: None }),
+            ScanOutcome::Missing(after) => return ReaderWait::Archive(ArchiveRead { after, is_resuming, watermark_of: None }),
             ScanOutcome::CaughtUp => self.consumers.set_idle(conn.id),
             ScanOutcome::Failed(error) => self.fail_feed(conn, error),
         }
@@ -266,14 +268,15 @@ fn seen_as(consumer: &Consumer, batch: &ChangeBatch, change: &RecordedChange, ac
 fn encode_changes(
     consumer: &mut Consumer,
     history: &ChangeHistory,
-    permissions: (&TreeView, ReadCheck<'_>),
+    (view, permits): (&TreeView, ReadCheck<'_>),
     (room, now_ms): (usize, u64),
     out: &mut Vec<u8>,
     work: &mut u64,
 ) -> (ScanOutcome, u64) {
     let (mut encoder, mut cursor, mut count, mut bytes) = (ChangesEncoder::begin(out), consumer.cursor, 0, 0);
-    let mut incomplete = None;
-    let (outcome, scanned) = history.scan(&mut cursor, permissions, |batch, group, access| {
+    let (mut incomplete, mut ahead) = (None, consumer.ahead.take());
+    let scope = ReaderScope { follows: &|path| consumer.paths.above(path).is_some(), permits };
+    let (outcome, scanned) = history.scan((&mut cursor, &mut ahead), (view, scope), |batch, group, access| {
         let position = FeedPosition { zxid: group[0].zxid, ..batch.end };
         for change in group {
             let Some((kind, is_readable)) = seen_as(consumer, batch, change, access) else { continue };
@@ -290,26 +293,30 @@ fn encode_changes(
             } else if consumer.filter.omits_data {
                 add(batch.decoded(change));
             } else if batch.lacks_data(change) {
-                incomplete = Some(batch.end.zxid);
-                return false;
+                *work += batch.changes.len() as u64 * cost::LOOKUP;
+                let Some(completed) = batch.completed(change, view) else {
+                    incomplete = Some(batch.end.zxid);
+                    return false;
+                };
+                add(completed);
             } else {
                 encoder.add_change(position, change.time_ms).extend_from_slice(batch.encoded(change));
                 bytes += batch.encoded(change).len();
             }
             count += 1;
         }
-        bytes < room
+        bytes < room && *work < TURN_WORK_MAX
     });
-    *work += scanned;
+    *work += scanned.work;
+    consumer.ahead = ahead;
     if let Some(oldest) = incomplete {
         out.clear();
         return (ScanOutcome::Failed(FeedError::TooOld { oldest }), 0);
     }
-    // A marker vouches for its position, so none is sent before the scan has found the cursor in the history.
-    let is_verified = outcome == ScanOutcome::CaughtUp || scanned > 0;
     let reached = cursor.position.zxid;
     consumer.cursor = cursor;
-    if count > 0 || is_verified && consumer.is_progress_due(reached, now_ms) {
+    // A marker vouches for its position, so none is sent before the scan has found the cursor in the history.
+    if count > 0 || scanned.has_checked_cursor && consumer.is_progress_due(reached, now_ms) {
         encoder.finish(cursor.position);
         consumer.reported = Some(reached);
     } else {

@@ -18,7 +18,7 @@ use crate::acl::identities::AclResultCache;
 use crate::acl::perm;
 use crate::conn_id::ConnId;
 use crate::cost;
-use crate::feed::{ArchiveRead, ChangeBatch, ChangeCursor, ScanOutcome, Watermarks};
+use crate::feed::{ArchiveRead, ChangeBatch, ChangeCursor, LookAhead, ReaderScope, ScanOutcome, Watermarks};
 use crate::tree::path;
 use crate::watch::{PendingWatchEvent, WatchKind, WatchSearch, Watches};
 use falconer_wire::code::Code;
@@ -47,11 +47,18 @@ struct Replay {
     paths: Vec<(Box<str>, WatchKind)>,
     watches: Watches,
     cursor: ChangeCursor,
+    ahead: Option<Box<LookAhead>>,
     /// The client's last zxid.
     seen: Zxid,
     /// The archive is to be asked for the session's watermark first.
     needs_watermark: bool,
     error: Option<FeedError>,
+}
+
+/// Returns whether the sorted `paths` have a watch on `at` that covers `path`, which is `at` or below it.
+fn is_watched_at(paths: &[(Box<str>, WatchKind)], at: &str, path: &str) -> bool {
+    let from = paths[paths.partition_point(|(watched, _)| **watched < *at)..].iter();
+    from.take_while(|(watched, _)| **watched == *at).any(|(_, watch)| at.len() == path.len() || *watch == WatchKind::PersistentRecursive)
 }
 
 /// The steps by which a connection confirms that its client has the events up to the session's last delivery mark.
@@ -190,7 +197,15 @@ impl Shard {
         let needs_watermark = watermark.is_none() && !self.history.covers(after);
         self.replays.running.insert(
             conn.id,
-            Replay { paths, watches, cursor: ChangeCursor::after(after), seen: set.relative_zxid.into(), needs_watermark, error: None },
+            Replay {
+                paths,
+                watches,
+                cursor: ChangeCursor::after(after),
+                ahead: None,
+                seen: set.relative_zxid.into(),
+                needs_watermark,
+                error: None,
+            },
         );
         self.readers.wake(Reader::Replay(conn.id));
         conn.replay = ReplayPhase::Running;
@@ -202,7 +217,7 @@ impl Shard {
         // The client has taken output, and its pings are queued behind the setWatches2.
         self.sessions.touch(conn, self.now_ms);
         let Shard { replays, history, readers, config, metrics, audit, state, .. } = self;
-        let Some(Replay { paths, watches, cursor, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
+        let Some(Replay { paths, watches, cursor, ahead, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
             return ReaderWait::Nothing;
         };
         if let Some(error) = *error {
@@ -217,7 +232,9 @@ impl Shard {
         let (frame, acl_cache, mut fired, mut bytes) = (&mut readers.scratch, AclResultCache::default(), Vec::new(), 0);
         let ids = conn.ids.clone();
         let may_read = |acl: &[Acl]| acl_cache.permits(&config.auth, acl, perm::READ, &ids);
-        let (outcome, scanned) = history.scan(cursor, (state, &may_read), |batch, group, access| {
+        let follows = |path: &str| std::iter::successors(Some(path), |at| path::parent(at)).any(|at| is_watched_at(paths, at, path));
+        let scope = ReaderScope { follows: &follows, permits: &may_read };
+        let (outcome, scanned) = history.scan((cursor, ahead), (state, scope), |batch, group, access| {
             for change in group {
                 let (changed, kind) = match change.kind {
                     FeedChangeKind::Created => (batch.path(change), event::NODE_CREATED),
@@ -231,11 +248,7 @@ impl Shard {
                     let audience = watches.audience(kind, path, WatchSearch::Complete);
                     *work += (1 + audience.lookups) * cost::LOOKUP;
                     watches.fire(&audience, &mut fired);
-                    let is_watched = |at: &str| {
-                        let mut from = paths[paths.partition_point(|(watched, _)| **watched < *at)..].iter();
-                        let covers = |watch: &WatchKind| at.len() == path.len() || *watch == WatchKind::PersistentRecursive;
-                        from.by_ref().take_while(|(watched, _)| **watched == *at).any(|(_, watch)| covers(watch))
-                    };
+                    let is_watched = |at: &str| is_watched_at(paths, at, path);
                     if fired.pop().is_some()
                         && access.can_read(path, change, is_watched).is_some_and(|is_readable| is_readable || kind == event::NODE_DELETED)
                     {
@@ -249,12 +262,10 @@ impl Shard {
             }
             bytes < room
         });
-        *work += scanned + bytes as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
+        *work += scanned.work + bytes as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         match outcome {
             ScanOutcome::Paused => ReaderWait::Turn,
-            ScanOutcome::Missing => {
-                ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, is_resuming: false, watermark_of: None })
-            }
+            ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead { after, is_resuming: false, watermark_of: None }),
             ScanOutcome::CaughtUp => self.finish_replay(conn, None),
             ScanOutcome::Failed(error) => self.finish_replay(conn, Some(error)),
         }

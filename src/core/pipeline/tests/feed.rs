@@ -1,8 +1,11 @@
 //! The change feed's timers and limits. The simulator checks the content of its messages.
 
 use super::*;
+use crate::feed::FeedConfig;
 use crate::shard::bounds::ShardLimits;
-use falconer_wire::feed::{FeedError, FeedMessage, FeedParams, FeedRequest, FeedStart, XID};
+use falconer_wire::extension::ExtensionRequest;
+use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedParams, FeedRequest, FeedStart, XID};
+use falconer_wire::request::AclList;
 
 fn start(path: &str, start: FeedStart, credit_bytes: u32) -> FeedRequest<'_> {
     FeedRequest::Start(FeedParams { path, recursive: true, start, credit_bytes, progress_ms: 500 })
@@ -113,24 +116,58 @@ fn watchers_that_wait_for_a_flush_do_not_hold_up_consumers() {
     assert!(server.shards[0].conns().any(|conn| conn.id == consumer.conn && conn.unsent() > 0));
 }
 
+/// Returns the kind, path and length of the data of the changes that the consumer has received.
+fn changes(server: &mut SoloServer, consumer: SoloClient) -> Vec<(FeedChangeKind, String, usize)> {
+    let of = |change: &FeedChange<'_>| (change.kind, change.path.to_owned(), change.data.map_or(0, <[u8]>::len));
+    let of_message = |(_, record): DecodedReply| match decode(&record) {
+        FeedMessage::Changes { groups, .. } => groups.iter().flat_map(|group| &group.changes).map(of).collect::<Vec<_>>(),
+        other => panic!("unexpected message: {other:?}"),
+    };
+    server.frames(consumer).into_iter().filter(|(header, _)| header.xid == XID).flat_map(of_message).collect()
+}
+
 #[test]
-fn data_beyond_the_copy_limit_ends_only_the_feeds_that_need_it() {
+fn every_set_acl_is_delivered_with_the_data_of_its_time() {
     let mut server = SoloServer::new();
     server.pipeline.feed.limit_copies(1500);
-    let [needs_data, elsewhere, writer] = [server.session(0), server.session(0), server.session(1)];
-    server.call(writer, &create("/a"));
-    server.call(writer, &Request::SetData { path: "/a".into(), data: Some(&[7; 1000]), version: -1 });
-    request(&mut server, needs_data, start("/a", FeedStart::Now, 0));
-    request(&mut server, elsewhere, start("/b", FeedStart::Now, 0));
-    let mut messages_after_batch = |set_acls: i32, created: &str| {
-        (0..set_acls).for_each(|xid| server.send(writer, xid, &Request::SetAcl { path: "/a".into(), acl: OPEN_ACL, version: -1 }));
-        server.send(writer, set_acls, &create(created));
-        server.settle();
-        [needs_data, elsewhere].map(|consumer| server.frames(consumer).remove(0).1)
-    };
-    let [within, _] = messages_after_batch(2, "/b");
-    assert!(matches!(decode(&within), FeedMessage::Changes { groups, .. } if groups[1].changes[0].data == Some(&[7; 1000])));
-    let [beyond, other] = messages_after_batch(3, "/b/c");
-    assert!(matches!(decode(&beyond), FeedMessage::Error(FeedError::TooOld { .. })));
-    assert!(matches!(decode(&other), FeedMessage::Changes { groups, .. } if groups[0].changes[0].path == "/b/c"));
+    let [consumer, writer] = [server.session(0), server.session(1)];
+    for path in ["/a", "/b", "/c"] {
+        server.call(writer, &create(path));
+        server.call(writer, &Request::SetData { path: path.into(), data: Some(&[7; 1000]), version: -1 });
+    }
+    request(&mut server, consumer, start("/", FeedStart::Now, 0));
+    let paths = ["/a", "/b", "/c", "/a", "/c"];
+    paths.into_iter().for_each(|path| server.send(writer, 1, &Request::SetAcl { path: path.into(), acl: OPEN_ACL, version: -1 }));
+    server.send(writer, 2, &set("/a", -1));
+    server.settle();
+    let expected = paths.map(|path| (FeedChangeKind::AclChanged, path.to_owned(), 1000));
+    assert_eq!(changes(&mut server, consumer), [&expected[..], &[(FeedChangeKind::DataChanged, "/a".into(), 3)]].concat());
+}
+
+#[test]
+fn deletions_beyond_the_index_of_acls_end_no_feed_and_reveal_nothing() {
+    let mut server = SoloServer::new();
+    server.set_feed(FeedConfig { buffer_bytes: 1 << 20, always_buffer: true });
+    let [other, stranger, owner, writer] = [server.session(0), server.session(0), server.session(0), server.session(1)];
+    for client in [owner, writer] {
+        server.call(client, &Request::Auth { scheme: "digest".into(), credentials: Some(format!("{:060000}:x", 0).as_bytes()) });
+    }
+    let private = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1f\0\0\0\x04auth\0\0\0\0").unwrap();
+    server.call(writer, &create("/jobs"));
+    for job in (0..20).map(|number| format!("/jobs/{number}")) {
+        server.call(
+            writer,
+            &Request::Create(CreateRequest { path: job.as_str().into(), data: None, acl: private, mode: CreateMode::Persistent }),
+        );
+        server.call(writer, &create(&format!("{job}/state")));
+    }
+    for (consumer, path) in [(other, "/orders"), (stranger, "/jobs"), (owner, "/jobs")] {
+        request(&mut server, consumer, start(path, FeedStart::Now, 0));
+    }
+    server.send(writer, 1, &create("/orders"));
+    server.send(writer, 2, &Request::Extension(ExtensionRequest::RemoveRecursive { path: "/jobs".into(), nodes_max: 100 }));
+    server.settle();
+    assert_eq!(changes(&mut server, other), [(FeedChangeKind::Created, "/orders".into(), 1)]);
+    assert_eq!(changes(&mut server, stranger), [(FeedChangeKind::Deleted, "/jobs".into(), 0)]);
+    assert_eq!(changes(&mut server, owner).len(), 41);
 }
