@@ -162,6 +162,26 @@ def test_tls_and_credentials(make_server):
         with pytest.raises(Rejected):
             Cache(Feed(address, "/secret", tls=wire.as_alice(), auth=(auth[0], "wrong")))
 
+    anonymous = ssl.create_default_context(cafile=servers.ROOT / "tests" / "tls" / "ca.pem")
+    for version in (ssl.TLSVersion.TLSv1_3, ssl.TLSVersion.TLSv1_2):
+        anonymous.maximum_version = version
+        with pytest.raises(Rejected, match="requires a client certificate"):
+            next(Feed(client_port, "/", tls=anonymous))
+
+
+def test_a_cache_keeps_a_path_below_an_unreadable_node(served):
+    _, address, ann = served
+    for path in ("/app", "/app/teams", "/app/teams/bob", "/app/teams/eve"):
+        ann.create(path)
+    paths = ["/app", "/app/teams/bob"]
+    with Cache(Feed(address, paths)) as before:
+        ann.ok(wire.SET_ACL, wire.set_acl_record("/app/teams", ANN))
+        with Cache(Feed(address, paths)) as after:
+            ann.create("/app/teams/bob/new")
+            for cache in (before, after):
+                assert cache.wait_for(lambda cache=cache: "/app/teams/bob/new" in cache, 10)
+                assert sorted(cache) == [*paths, "/app/teams/bob/new"]
+
 
 def test_mistakes_are_errors(make_server):
     server = wait_until_ready(make_server(with_admin_port() | {"feed.enabled": "false"}).start())

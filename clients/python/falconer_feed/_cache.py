@@ -136,7 +136,8 @@ class Cache(Mapping[str, Node]):
 
     def _store(self, path: str, node: Node) -> None:
         request, parent = self._feed._request, parent_of(path)
-        if request.recursive and path != "/" and any(path.startswith(top.rstrip("/") + "/") for top in request.paths):
+        # A path of the feed has its own changes, whether or not its parent is readable.
+        if path not in request.paths:
             # The parent has become readable only after this change, which leads to a reload.
             if parent not in self._nodes:
                 return

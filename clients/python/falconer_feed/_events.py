@@ -27,7 +27,7 @@ class Node(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """`deleted` and `revoked` have neither data nor Stat, and stand for the descendants too."""
+    """`deleted` and `revoked` have neither data nor Stat, and stand for the descendants too, except for other paths of the feed."""
 
     kind: Kind
     path: str

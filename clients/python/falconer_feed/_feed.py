@@ -20,6 +20,19 @@ from ._request import Request, Server, check_start, parse_server
 
 log = logging.getLogger("falconer_feed")
 RETRY_DELAY_MIN_S, RETRY_DELAY_MAX_S = 0.05, 1.0
+# The alerts by which a server rejects a handshake, as OpenSSL names them.
+TLS_REJECTIONS = {
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED": "requires a client certificate",
+    "SSLV3_ALERT_BAD_CERTIFICATE": "rejects the client certificate",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED": "rejects the client certificate",
+    "SSLV3_ALERT_CERTIFICATE_REVOKED": "rejects the client certificate",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "rejects the client certificate",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "rejects the client certificate",
+    "TLSV1_ALERT_DECRYPT_ERROR": "rejects the client certificate",
+    "TLSV1_ALERT_UNKNOWN_CA": "rejects the client certificate",
+    "SSLV3_ALERT_HANDSHAKE_FAILURE": "accepts none of the offered ciphers",
+    "TLSV1_ALERT_PROTOCOL_VERSION": "accepts none of the offered TLS versions",
+}
 
 
 class Feed:
@@ -188,5 +201,9 @@ class Feed:
                 yield from _client_port.read_events(self._socket, self._request, self._start)
         except ssl.SSLCertVerificationError as error:
             raise Rejected(f"cannot verify the certificate of {server}: {error.verify_message}") from error
+        except ssl.SSLError as error:
+            if error.reason not in TLS_REJECTIONS:
+                raise
+            raise Rejected(f"{server} {TLS_REJECTIONS[error.reason]} ({error.reason})") from error
         finally:
             self._socket.close()

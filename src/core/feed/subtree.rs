@@ -2,22 +2,24 @@
 
 use crate::tree::replacement::PARTS;
 use crate::tree::{NodeRef, TreeView, path};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub(crate) struct SubtreeWalk {
     view: Arc<TreeView>,
     top_bytes: usize,
-    /// The tops of the subtrees that follow the current one.
-    later_tops: std::vec::IntoIter<String>,
+    /// The tops of the subtrees that follow the current one, and that no earlier one has included.
+    later_tops: VecDeque<String>,
     is_recursive: bool,
     /// The node to visit next, or `None` at the end of a subtree.
     next: Option<String>,
 }
 
 impl SubtreeWalk {
+    /// `tops` must be sorted.
     pub(crate) fn new<'a>(view: Arc<TreeView>, tops: impl Iterator<Item = &'a str>, is_recursive: bool) -> SubtreeWalk {
-        let tops: Vec<String> = tops.filter(|top| view.find(top).is_some()).map(String::from).collect();
-        SubtreeWalk { view, top_bytes: 0, later_tops: tops.into_iter(), is_recursive, next: None }
+        let later_tops = tops.filter(|top| view.find(top).is_some()).map(String::from).collect();
+        SubtreeWalk { view, top_bytes: 0, later_tops, is_recursive, next: None }
     }
 
     pub(crate) fn view(&self) -> &Arc<TreeView> {
@@ -27,7 +29,8 @@ impl SubtreeWalk {
     /// Returns the path of the next node, and moves on. A node that `may_read` rejects is skipped with its descendants, which getChildren
     /// would not reveal either; the inner result is then `None`.
     pub(crate) fn step(&mut self, may_read: impl FnOnce(NodeRef<'_>) -> bool) -> Option<Option<String>> {
-        let path = self.next.take().or_else(|| self.later_tops.next().inspect(|top| self.top_bytes = top.len()))?;
+        let path = self.next.take().or_else(|| self.later_tops.pop_front().inspect(|top| self.top_bytes = top.len()))?;
+        self.later_tops.retain(|top| *top != path);
         let node = self.view.find(&path).expect("the walk names only existing nodes");
         let is_visible = !path::is_within(&path, PARTS) && may_read(node);
         let first_child = if is_visible && self.is_recursive { node.children().next() } else { None };

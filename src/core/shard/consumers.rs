@@ -32,10 +32,9 @@ pub(super) struct FeedPaths {
 }
 
 impl FeedPaths {
-    /// Drops the paths that others include.
+    /// A path below another is kept, because an unreadable node between them may hide it from the other.
     pub(super) fn new(requested: &[&str], is_recursive: bool) -> FeedPaths {
-        let is_included = |path: &str| is_recursive && requested.iter().any(|other| *other != path && path::is_within(path, other));
-        let mut paths: Vec<&str> = requested.iter().copied().filter(|path| !is_included(path)).collect();
+        let mut paths = requested.to_vec();
         paths.sort_unstable();
         paths.dedup();
         let is_common = |top: &&str| paths.iter().all(|path| path::is_within(path, top));
@@ -47,13 +46,13 @@ impl FeedPaths {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.several.iter().map(|path| &**path).chain(self.several.is_empty().then_some(&*self.top))
     }
 
-    /// Returns the path through which the consumer follows a node.
+    /// Returns the nearest path through which the consumer follows a node.
     pub(super) fn above(&self, changed: &str) -> Option<&str> {
-        self.iter().find(|path| if self.is_recursive { path::is_within(changed, path) } else { changed == *path })
+        self.iter().rfind(|path| if self.is_recursive { path::is_within(changed, path) } else { changed == *path })
     }
 
     /// Returns the list of `top` that the consumer joins when it is idle.

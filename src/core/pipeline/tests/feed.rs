@@ -4,7 +4,7 @@ use super::*;
 use crate::feed::FeedConfig;
 use crate::shard::bounds::ShardLimits;
 use falconer_wire::extension::ExtensionRequest;
-use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedParams, FeedRequest, FeedStart, XID};
+use falconer_wire::feed::{FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedParams, FeedRequest, FeedSelection, FeedStart, XID};
 use falconer_wire::request::AclList;
 
 fn start(path: &str, start: FeedStart, credit_bytes: u32) -> FeedRequest<'_> {
@@ -170,4 +170,25 @@ fn deletions_beyond_the_index_of_acls_end_no_feed_and_reveal_nothing() {
     assert_eq!(changes(&mut server, other), [(FeedChangeKind::Created, "/orders".into(), 1)]);
     assert_eq!(changes(&mut server, stranger), [(FeedChangeKind::Deleted, "/jobs".into(), 0)]);
     assert_eq!(changes(&mut server, owner).len(), 41);
+}
+
+#[test]
+fn a_path_below_another_is_followed_even_if_a_node_between_them_is_unreadable() {
+    let mut server = SoloServer::new();
+    let [consumer, writer] = [server.session(0), server.session(1)];
+    ["/app", "/app/open", "/app/teams", "/app/teams/ann", "/app/teams/bob"]
+        .into_iter()
+        .for_each(|path| drop(server.call(writer, &create(path))));
+    let unreadable = AclList::from_encoded(b"\0\0\0\x01\0\0\0\x1e\0\0\0\x05world\0\0\0\x06anyone").unwrap();
+    server.call(writer, &Request::SetAcl { path: "/app/teams".into(), acl: unreadable, version: -1 });
+    let params = FeedParams { path: "/app/teams/bob", recursive: true, start: FeedStart::Snapshot, credit_bytes: 0, progress_ms: 0 };
+    let mut frame = Vec::new();
+    FeedSelection { params, more_paths: vec!["/app", "/app/open"], filter: Default::default() }.encode_frame(1, &mut frame);
+    server.receive(consumer, &frame);
+    server.settle();
+    let frames = server.frames(consumer);
+    let FeedMessage::Snapshot { nodes, .. } = decode(&frames[1].1) else { panic!("a snapshot follows the response") };
+    assert_eq!(nodes.iter().map(|node| node.path).collect::<Vec<_>>(), ["/app", "/app/open", "/app/teams/bob"]);
+    ["/app/open", "/app/teams/ann", "/app/teams/bob"].into_iter().for_each(|path| drop(server.call(writer, &set(path, -1))));
+    assert_eq!(changes(&mut server, consumer), ["/app/open", "/app/teams/bob"].map(|path| (FeedChangeKind::DataChanged, path.into(), 3)));
 }
