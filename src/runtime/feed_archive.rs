@@ -1,10 +1,10 @@
-//! The threads that write the change files, and that read them for the shards' consumers and watch replays.
+//! The threads that write the change files, read them for the shards' consumers and watch replays, and rebuild older ones.
 
 use crate::control::{CoreMessage, PipelineMessage, ServerShared};
 use crate::lifecycle::AbortOnPanic;
 use crate::os::files::FileDisk;
 use crate::os::{memory, sys};
-use falconer_core::feed::{ArchiveRead, ArchiveSource, ChangeFileLimits, FeedArchive};
+use falconer_core::feed::{ArchiveRead, ArchiveSource, Backfill, BackfillHost, ChangeFileLimits, FeedArchive};
 use falconer_core::log::disk::Disk;
 use falconer_core::log::snapshot;
 use falconer_wire::limits::SEGMENT_BYTES;
@@ -19,12 +19,14 @@ const WRITE_DELAY: Duration = Duration::from_millis(50);
 const MEASURE_EVERY_MS: u64 = 1000;
 /// The change files take at most this fraction of the space that the log and the next snapshot do not need.
 const SPARE_DIVISOR: u64 = 4;
-/// The record of one batch copies at most this fraction of the memory from the tree. Writing it needs as much again.
+/// A backfill leaves this fraction of the memory free, so that it does not lower the limit of the tree.
+const HEADROOM_DIVISOR: u64 = 8;
+/// The record of one batch copies previous values up to this fraction of the memory. Writing it needs as much again.
 const COPY_DIVISOR: u64 = 64;
 
 type Archive = FeedArchive<Arc<FileDisk>>;
 
-/// Starts both threads. The reader takes reads with the index of their core. They exit when all senders are dropped.
+/// Starts the threads. The reader takes reads with the index of their core. They exit when all senders are dropped.
 pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::Result<mpsc::Sender<(usize, ArchiveRead)>> {
     if !server.plan.is_feed_enabled {
         server.feed.disable();
@@ -41,9 +43,13 @@ pub(crate) fn start(server: Arc<ServerShared>, disk: Arc<FileDisk>) -> std::io::
     };
     let woken = writer.clone();
     server.feed.set_writer(move || woken.unpark());
-    let (sender, reads) = mpsc::channel();
+    let ((sender, reads), (backfiller, backfills)) = (mpsc::channel(), mpsc::channel());
+    {
+        let (server, archive) = (server.clone(), Arc::downgrade(&archive));
+        thread::Builder::new().name("backfill".into()).spawn(move || backfill(&server, &archive, backfills))?;
+    }
     thread::Builder::new().name("archive".into()).spawn(move || {
-        read(&server, &disk, &archive, reads);
+        read(&server, &disk, &archive, reads, &backfiller);
         drop(archive);
         writer.unpark();
     })?;
@@ -85,18 +91,37 @@ fn limits(server: &ServerShared, disk: &FileDisk, used_bytes: u64) -> ChangeFile
     ChangeFileLimits { bytes_max: planned.bytes_max.min(spare_bytes / SPARE_DIVISOR), ..planned }
 }
 
-fn read(server: &ServerShared, disk: &FileDisk, archive: &Archive, reads: mpsc::Receiver<(usize, ArchiveRead)>) {
-    let (_abort, mut free_bytes, mut next_measure_ms) = (AbortOnPanic, 0, 0);
+fn free_bytes(server: &ServerShared) -> u64 {
+    let memory_bytes = server.plan.memory_bytes;
+    (memory_bytes - memory_bytes / HEADROOM_DIVISOR).saturating_sub(memory::used_bytes())
+}
+
+fn read(
+    server: &ServerShared,
+    disk: &FileDisk,
+    archive: &Archive,
+    reads: mpsc::Receiver<(usize, ArchiveRead)>,
+    backfiller: &mpsc::Sender<Backfill>,
+) {
+    let (_abort, mut free_memory_bytes, mut next_measure_ms) = (AbortOnPanic, 0, 0);
     for (core, read) in reads {
-        let (now_ms, rebuilds) = (server.now().ms, server.feed.stats().rebuilds);
+        let now_ms = server.now().ms;
         if now_ms >= next_measure_ms {
             archive.set_limits(limits(server, disk, archive.bytes()));
-            (free_bytes, next_measure_ms) = (server.plan.memory_bytes.saturating_sub(memory::used_bytes()), now_ms + MEASURE_EVERY_MS);
+            (free_memory_bytes, next_measure_ms) = (free_bytes(server), now_ms + MEASURE_EVERY_MS);
         }
-        server.cores[core].post(CoreMessage::Archive(archive.read(source(server, free_bytes), read, now_ms)));
-        if server.feed.stats().rebuilds > rebuilds {
-            sys::release_own_pages();
-        }
+        let (reply, backfill) = archive.start_read(source(server, free_memory_bytes), read, now_ms);
+        backfill.into_iter().for_each(|backfill| backfiller.send(backfill).expect("that thread outlives this one"));
+        server.cores[core].post(CoreMessage::Archive(reply));
+    }
+}
+
+fn backfill(server: &ServerShared, archive: &Weak<Archive>, backfills: mpsc::Receiver<Backfill>) {
+    let _abort = AbortOnPanic;
+    for backfill in backfills {
+        let Some(archive) = archive.upgrade() else { return };
+        archive.backfill(backfill, BackfillHost { now_ms: &|| server.now().ms, has_memory: &|| free_bytes(server) > 0 });
+        sys::release_own_pages();
     }
 }
 

@@ -240,10 +240,11 @@ impl ResourcePlan {
     }
 }
 
-/// By default the change files take at most a sixteenth of the disk. A retention time is deliberate, and lifts that limit.
+/// By default the change files take at most a sixteenth of the disk. A retention time is deliberate, and lifts that limit, as does a
+/// consumer that needs older changes.
 fn change_file_limits(config: &Config, disk_bytes: u64) -> ChangeFileLimits {
     let (bytes_kept, keep_ms) = (ChangeFileLimits::default().bytes_kept.min(disk_bytes / 16), config.feed.retention_s * 1000);
-    ChangeFileLimits { bytes_max: if keep_ms > 0 { config.feed.retention_mb << 20 } else { bytes_kept }, bytes_kept, keep_ms }
+    ChangeFileLimits { bytes_max: (config.feed.retention_mb << 20).max(if keep_ms > 0 { 0 } else { bytes_kept }), bytes_kept, keep_ms }
 }
 
 /// Returns the memory that can be used within `mappable_bytes` of address space. The tree's heap and the allocator both keep the addresses

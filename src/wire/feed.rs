@@ -335,7 +335,9 @@ pub struct FeedGroup<'a> {
 /// The reason why a feed ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FeedError {
-    #[error("the position is too old: this server has only the changes after zxid {oldest}")]
+    #[error(
+        "the position is too old: this server has only the changes after zxid {oldest}; start from a snapshot, or see its log if it lacks the memory or disk space for older ones"
+    )]
     TooOld { oldest: Zxid },
     #[error("the tree was restored from a backup at zxid {at}, after the position")]
     Restored { at: Zxid },

@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 import servers
 from test_change_feed import (
+    ANN,
     POSITION,
     REPLAY,
+    REVOKED,
     SETTINGS,
     SNAPSHOT,
     TOO_OLD,
@@ -33,6 +35,7 @@ pytestmark = pytest.mark.falconer_only("ZooKeeper has no change feed")
 
 RELEASE = os.environ.get("FALCONER_0_2_0_BIN")
 SNAPSHOT_STALLED = 5
+REMOVE_RECURSIVE = 503
 MEGABYTE = bytes(1_000_000)
 
 
@@ -83,7 +86,7 @@ def assert_watch_gives_up(server, position):
 
 
 @pytest.mark.time_limit(120)
-def test_no_position_costs_a_copy_of_a_large_tree(make_server):
+def test_no_recorded_position_costs_a_copy_of_a_large_tree(make_server):
     server = make_server({**SETTINGS, "feed.buffer_mb": 1}).start()
     client = connect(server.port)
     fill(client)
@@ -98,20 +101,82 @@ def test_no_position_costs_a_copy_of_a_large_tree(make_server):
         for number, consumer in consumers.items():
             assert consumer.reach(end).groups == groups[number + 1 :]
         assert metric(server, "feed_rebuilds") == 0
-    with within_64_mb(server):
-        assert error_of(server.port, ZXID, (0, 0, 0))[0] == TOO_OLD
 
+
+@pytest.mark.time_limit(120)
+def test_changes_from_before_the_first_consumer_and_from_a_corrupt_file_are_rebuilt_beside_a_large_tree(make_server):
+    server = make_server({**SETTINGS, "feed.buffer_mb": 1}).start()
+    client = connect(server.port)
+    fill(client)
+    client.create("/small")
+    end = [client.set_data("/small", b"").mzxid for _ in range(3)][-1]
+    assert versions(Consumer(server.port, "/small", ZXID, (0, end - 1, 0)), end) == [3]
+    assert versions(Consumer(server.port, "/small", ZXID), end) == [0, 1, 2, 3]
+    assert metric(server, "feed_rebuilds") == 1
+    server.terminate()
     os.truncate(change_files(server)[0], 100)
+    assert versions(Consumer(server.start().port, "/small", ZXID), end) == [0, 1, 2, 3]
+
+
+@pytest.mark.time_limit(120)
+def test_a_rebuild_may_take_more_than_the_usual_size_of_the_files(make_server):
+    server = make_server({**SETTINGS, "feed.retention_mb": 400}).start()
+    client = connect(server.port)
+    client.create("/small")
+    client.create("/large", MEGABYTE)
+    for _ in range(300):
+        client.ok(wire.SET_ACL, wire.set_acl_record("/large", wire.OPEN))
+    end = client.set_data("/small", b"").mzxid
+    assert versions(Consumer(server.port, "/small", ZXID), end) == [0, 1]
+    assert 300e6 < change_file_bytes(server) <= 400 * MIB
+
+
+@pytest.mark.time_limit(120)
+def test_a_rebuild_without_the_memory_for_it_names_the_remedy(make_server):
+    server = make_server(SETTINGS, prefix=["prlimit", f"--as={600 * MIB}"]).start()
+    client = connect(server.port)
+    for number in range(metric(server, "tree_limit_bytes") * 9 // 10 // len(MEGABYTE)):
+        client.create(f"/large-{number}", MEGABYTE)
+    assert error_of(server.port, ZXID, (0, 0, 0))[0] == TOO_OLD
+    assert "give the server more memory" in server.log()
+    client.create("/more")
+
+
+@pytest.mark.time_limit(120)
+def test_deletions_of_restricted_nodes_end_no_consumer_and_invalidate_no_position(make_server):
+    server = make_server({**SETTINGS, "feed.buffer_mb": 1}).start()
+    client = connect(server.port)
+    client.auth("digest", b"ann:pw")
+    client.create("/orders")
+    client.create("/jobs")
+    for first in range(0, 5000, 1000):
+        paths = [f"/jobs/{number}{child}" for number in range(first, first + 1000) for child in ("", "/state")]
+        client.multi(*[(wire.CREATE, wire.create_record(path, acl=wire.OPEN if "state" in path else ANN)) for path in paths])
+    live = Consumer(server.port, "/orders").reach()
+    saved = live.position
+    client.set_data("/jobs/7/state", b"secret")
+    client.ok(REMOVE_RECURSIVE, wire.string("/jobs") + wire.i32(20_000))
+    for _ in range(10):
+        client.create("/x")
+        client.ok(wire.SET_ACL, wire.set_acl_record("/x", [(31, "digest", "u" * 900_000 + ":x")]))
+        client.ok(wire.DELETE, wire.path_version("/x"))
+    end = client.set_data("/orders", b"").mzxid
+    assert versions(live, end) == [1]
     for _ in range(2):
-        # A server keeps the changes that it has just read for a moment.
-        time.sleep(0.3)
-        with within_64_mb(server):
-            assert error_of(server.port, POSITION, groups[0].position)[0] == TOO_OLD
-            assert_watch_gives_up(server, groups[0].position)
-        # Without any change file, the restart would record the whole log again.
-        wire.eventually(lambda: change_files(server))
+        expected = [[(wire.DELETED, "/jobs")], *[[(REVOKED, "/x")]] * 10, [(wire.DATA_CHANGED, "/orders")]]
+        assert Consumer(server.port, "/", POSITION, saved).reach(end).summary() == expected
         server.terminate()
         server.start()
+
+
+def test_a_live_consumer_receives_set_acls_of_large_nodes_on_a_small_server(make_server):
+    server = make_server(SETTINGS, prefix=["prlimit", f"--as={600 * MIB}"]).start()
+    client = connect(server.port)
+    paths = [client.create(f"/{number}", bytes([number]) * 700_000) for number in range(40)]
+    live = Consumer(server.port, "/").reach()
+    client.send_raw(b"".join(wire.buffer(wire.i32(1) + wire.i32(wire.SET_ACL) + wire.set_acl_record(path, wire.OPEN)) for path in paths))
+    end = [client.receive_reply().zxid for _ in paths][-1]
+    assert [group.changes[0].data for group in live.reach(end).groups] == [bytes([number]) * 700_000 for number in range(40)]
 
 
 def test_a_server_without_memory_for_copies_resumes_feeds_and_survives_pipelined_set_acls(make_server):
@@ -129,7 +194,6 @@ def test_a_server_without_memory_for_copies_resumes_feeds_and_survives_pipelined
     client.send_raw(wire.buffer(wire.i32(1) + wire.i32(wire.SET_ACL) + wire.set_acl_record("/large-0", wire.OPEN)) * 600)
     assert [client.receive_reply().err for _ in range(600)] == [wire.OK] * 600
     assert versions(elsewhere, client.set_data("/missed", b"").mzxid) == [1]
-    assert_watch_gives_up(server, position)
 
 
 def test_a_paused_snapshot_ends_when_its_version_of_the_tree_takes_too_much_memory(make_server):

@@ -1,9 +1,9 @@
 //! Keeps the change files, and serves the changes that are no longer in memory from them.
 //!
-//! One background thread writes and another reads. A read costs in proportion to the changes after its position, and a slow reader holds
+//! One background thread writes, another reads and a third rebuilds. A read costs in proportion to the changes after its position, and a slow reader holds
 //! nothing. If the files cannot serve a position, the reader gets a final error; unlike those of replication, no error stops the server.
 
-use super::backfill::Backfill;
+use super::backfill::{Backfill, BackfillHost};
 use super::files::{ChangeFileLimits, ChangeFiles};
 use super::flags::FlagFile;
 use super::{ChangeBatch, FeedHub, feed_position};
@@ -12,11 +12,13 @@ use crate::log::feed::LogReaderMap;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::feed::FeedError;
 use falconer_wire::zxid::Zxid;
-use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Maximum size of the tree that a backfill loads, except for a position from release 0.2.0.
-const BACKFILL_TREE_BYTES_MAX: u64 = 32 << 20;
+/// Time for which rebuilt files are kept beyond [`ChangeFileLimits::bytes_kept`], so that their reader can catch up.
+const REBUILT_KEEP_MS: u64 = 600_000;
+/// Time for which a backfill is not repeated.
+const BACKFILL_RETRY_MS: u64 = 10_000;
 
 /// The data directory as the pipeline sees it at one moment.
 pub struct ArchiveSource {
@@ -42,8 +44,6 @@ impl ArchiveSource {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchiveRead {
     pub(crate) after: Zxid,
-    /// The reader resumes at a position that a server has given it.
-    pub(crate) is_resuming: bool,
     /// Asks for this session's watermark, if it is later than `after`, instead of the changes.
     pub(crate) watermark_of: Option<i64>,
 }
@@ -65,10 +65,18 @@ struct ArchiveState {
     limits: ChangeFileLimits,
     /// The ensemble has had a consumer.
     active: FlagFile,
-    /// The files may not reach back to the first consumer. Until then, only release 0.2.0 can have issued a position that precedes them.
-    trimmed: FlagFile,
-    /// The backfills that have been tried: end, start and whether a large tree was allowed. All have the same end.
-    backfills: BTreeSet<(Zxid, Zxid, bool)>,
+    is_backfilling: bool,
+    rebuilt_kept_until_ms: u64,
+    /// The positions that recent backfills have served or failed to serve, and when each may be tried again.
+    backfilled: Vec<(RangeInclusive<Zxid>, u64)>,
+}
+
+impl ArchiveState {
+    /// No file expires while a backfill runs, whose files must still lead to the others, or while its reader catches up.
+    fn current_limits(&self, now_ms: u64) -> ChangeFileLimits {
+        let keeps_all = self.is_backfilling || now_ms < self.rebuilt_kept_until_ms;
+        ChangeFileLimits { bytes_kept: if keeps_all { self.limits.bytes_max } else { self.limits.bytes_kept }, ..self.limits }
+    }
 }
 
 /// Writes and reads the change files of a data directory.
@@ -82,20 +90,28 @@ impl<D: Disk> FeedArchive<D> {
     /// Opens the files, and makes the server record if the ensemble has had a consumer. Call before the log is replayed.
     pub fn new(disk: D, hub: Arc<FeedHub>) -> FeedArchive<D> {
         let mut files = ChangeFiles::open(&disk);
-        let [mut active, mut trimmed] = ["changes.active", "changes.trimmed"].map(|name| FlagFile::open(&disk, name));
+        let mut active = FlagFile::open(&disk, "changes.active");
+        // Only release 0.3.0 uses this file.
+        FlagFile::open(&disk, "changes.trimmed").clear(&disk);
         if active.is_set() {
             hub.activate();
         }
         if !hub.is_recording() {
             files.clear(&disk);
             active.clear(&disk);
-            trimmed.clear(&disk);
         }
         hub.set_stored(files.start(), files.end().zxid);
         FeedArchive {
             disk,
             hub,
-            state: Mutex::new(ArchiveState { files, limits: ChangeFileLimits::default(), active, trimmed, backfills: BTreeSet::new() }),
+            state: Mutex::new(ArchiveState {
+                files,
+                limits: ChangeFileLimits::default(),
+                active,
+                is_backfilling: false,
+                rebuilt_kept_until_ms: 0,
+                backfilled: Vec::new(),
+            }),
         }
     }
 
@@ -120,69 +136,82 @@ impl<D: Disk> FeedArchive<D> {
 
     fn written(&self, now_ms: u64) -> MutexGuard<'_, ArchiveState> {
         let mut state = self.lock();
-        let ArchiveState { files, limits, active, trimmed, .. } = &mut *state;
-        files.append(&self.disk, self.hub.take_queue().iter().map(Arc::as_ref), *limits, now_ms);
-        files.trim(&self.disk, *limits, 0, now_ms);
+        let (limits, ArchiveState { files, active, .. }) = (state.current_limits(now_ms), &mut *state);
+        files.append(&self.disk, self.hub.take_queue().iter().map(Arc::as_ref), limits, now_ms);
+        files.trim(&self.disk, limits, 0, now_ms);
         active.set_if(&self.disk, self.hub.is_activated());
-        trimmed.set_if(&self.disk, self.hub.is_recording() && (files.has_dropped() || self.hub.has_gap()));
         self.hub.set_stored(files.start(), files.end().zxid);
         state
     }
 
-    /// Serves a read. `source` is `None` while a peer's snapshot is being installed.
+    /// Serves a read on one thread, including any backfill that it needs.
     pub fn read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> ArchiveReply {
-        let Some(source) = source else { return ArchiveReply(ArchiveOutcome::NotYet) };
+        let (reply, backfill) = self.start_read(source, read, now_ms);
+        backfill.into_iter().for_each(|backfill| self.backfill(backfill, BackfillHost { now_ms: &|| now_ms, has_memory: &|| true }));
+        reply
+    }
+
+    /// Serves a read. If it also returns a backfill, pass that to [`FeedArchive::backfill`]; the reader retries meanwhile. `source` is
+    /// `None` while a peer's snapshot is being installed.
+    #[doc(hidden)]
+    pub fn start_read(&self, source: Option<ArchiveSource>, read: ArchiveRead, now_ms: u64) -> (ArchiveReply, Option<Backfill>) {
+        let Some(source) = source else { return (ArchiveReply(ArchiveOutcome::NotYet), None) };
         self.hub.skip_to(feed_position(source.cluster, source.committed));
-        let mut may_backfill = true;
         // Each step takes the lock anew and writes first, so a long search does not make the queue overflow.
-        ArchiveReply(loop {
+        let outcome = loop {
             let indexed_after = self.hub.indexed().0;
             let mut state = self.written(now_ms);
             let files = &mut state.files;
             let oldest = files.start();
             let watermark = read.watermark_of.and_then(|session| files.watermark(session));
-            if watermark.is_none() && indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
+            if watermark.is_some() {
+                break ArchiveOutcome::Watermark(watermark);
+            } else if indexed_after > read.after.max(oldest) && (read.after >= oldest || read.watermark_of.is_some()) {
                 let start = files.scan_before(&self.disk, indexed_after, |batch| self.hub.index(batch));
                 start.into_iter().for_each(|start| self.hub.on_indexed(start, indexed_after));
-            } else if watermark.is_some() || read.watermark_of.is_some() && !(may_backfill && read.after < oldest) {
-                break ArchiveOutcome::Watermark(watermark);
-            } else if read.after >= files.end().zxid.max(oldest) {
+            } else if read.after < oldest {
+                match self.backfill_start(&mut state, &source, read.after, now_ms) {
+                    None if read.watermark_of.is_some() => break ArchiveOutcome::Watermark(None),
+                    None => break ArchiveOutcome::Failed(FeedError::TooOld { oldest }),
+                    // A quorum can commit a batch before it is durable here.
+                    Some(_) if state.is_backfilling || oldest > source.log.durable().zxid => break ArchiveOutcome::NotYet,
+                    Some(start) => {
+                        state.is_backfilling = true;
+                        let disk_bytes_max = state.limits.bytes_max.saturating_sub(state.files.bytes());
+                        let backfill = Backfill { source, start, after: read.after, end: oldest, disk_bytes_max };
+                        return (ArchiveReply(ArchiveOutcome::NotYet), Some(backfill));
+                    }
+                }
+            } else if read.watermark_of.is_some() {
+                break ArchiveOutcome::Watermark(None);
+            } else if read.after >= files.end().zxid {
                 break ArchiveOutcome::NotYet;
-            } else if read.after >= oldest {
-                if let Some(batches) = files.read(&self.disk, read.after) {
-                    break ArchiveOutcome::Batches(batches);
-                }
-            } else if !std::mem::take(&mut may_backfill) {
-                break ArchiveOutcome::Failed(FeedError::TooOld { oldest });
-            } else if let Some(start) = Backfill::find_start(&self.disk, &source, read.after) {
-                // A quorum can commit a batch before it is durable here.
-                if oldest > source.log.durable().zxid {
-                    break ArchiveOutcome::NotYet;
-                }
-                self.backfill(state, &source, start, read.is_resuming, now_ms);
+            } else if let Some(batches) = files.read(&self.disk, read.after) {
+                break ArchiveOutcome::Batches(batches);
             }
-        })
+        };
+        (ArchiveReply(outcome), None)
     }
 
-    /// Extends the files back to `start`, unless that has failed before or would cost too much.
-    fn backfill(&self, mut state: MutexGuard<'_, ArchiveState>, source: &ArchiveSource, start: Zxid, is_resuming: bool, now_ms: u64) {
-        let (end, bytes_max) = (state.files.start(), state.limits.bytes_max.min(state.limits.bytes_kept));
-        let is_upgrade = is_resuming && !state.trimmed.is_set();
-        state.backfills.retain(|(tried_end, ..)| *tried_end == end);
-        // Files that are this full may have dropped the very changes that are wanted.
-        if state.files.bytes() >= bytes_max / 2 || !state.backfills.insert((end, start, is_upgrade)) {
-            return;
-        }
-        let memory_bytes_max = source.free_memory_bytes.min(if is_upgrade { u64::MAX } else { BACKFILL_TREE_BYTES_MAX });
-        let backfill = Backfill { start, end, memory_bytes_max, disk_bytes_max: bytes_max - state.files.bytes() };
-        drop(state);
-        let older = backfill.load(&self.disk, source).and_then(|tree| {
-            self.hub.update_stats(|stats| stats.rebuilds += 1);
-            backfill.run(&self.disk, source, tree, now_ms)
+    /// Returns the zxid from which the changes after `after` can be rebuilt, unless that has just been tried.
+    fn backfill_start(&self, state: &mut ArchiveState, source: &ArchiveSource, after: Zxid, now_ms: u64) -> Option<Zxid> {
+        state.backfilled.retain(|(_, retry_ms)| now_ms < *retry_ms);
+        let is_tried = state.backfilled.iter().any(|(positions, _)| positions.contains(&after));
+        if is_tried { None } else { Backfill::find_start(&self.disk, source, after) }
+    }
+
+    /// Extends the files backwards. This can take as long as a restart.
+    #[doc(hidden)]
+    pub fn backfill(&self, backfill: Backfill, host: BackfillHost<'_>) {
+        let older = backfill.run(&self.disk, host, || self.hub.update_stats(|stats| stats.rebuilds += 1));
+        let (mut state, now_ms, after) = (self.lock(), (host.now_ms)(), backfill.after);
+        let result = older.and_then(|older| {
+            state.files.prepend(&self.disk, older);
+            state.rebuilt_kept_until_ms = now_ms + REBUILT_KEEP_MS;
+            Some(state.files.start()).filter(|oldest| *oldest <= after).ok_or(backfill.space_error())
         });
-        match older {
-            Ok(older) => self.lock().files.prepend(&self.disk, older),
-            Err(error) => tracing::warn!(%start, %end, %error, "cannot rebuild old changes for a consumer"),
-        }
+        let oldest = result.inspect_err(|error| tracing::warn!(%after, %error, "cannot rebuild old changes for a consumer"));
+        state.backfilled.push((oldest.unwrap_or(Zxid::ZERO)..=after, now_ms + BACKFILL_RETRY_MS));
+        state.is_backfilling = false;
     }
 }

@@ -14,10 +14,8 @@ use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
 
-/// Upper estimate of a tree's memory as a multiple of its snapshot's size.
-const TREE_BYTES_PER_SNAPSHOT_BYTE: u64 = 2;
-/// The record of one batch may copy this fraction of the tree's limit.
-const COPY_DIVISOR: u64 = 8;
+/// The record of one batch may copy this fraction of the free memory.
+const COPY_DIVISOR: u64 = 64;
 /// Size from which rebuilt batches are written.
 const PENDING_BYTES_MAX: usize = 256 << 10;
 
@@ -27,9 +25,9 @@ pub(super) enum BackfillError {
     Snapshot(#[from] SnapshotFileError),
     #[error("cannot load the snapshot: {0}")]
     Records(#[from] SnapshotLoadError),
-    #[error("a second tree would take more than {0} bytes of memory")]
+    #[error("a second tree does not fit in the {0} MiB of free memory; give the server more memory")]
     Memory(u64),
-    #[error("the changes do not fit in {0} bytes of disk space")]
+    #[error("the changes do not fit in the {0} MiB that are left for change files; raise feed.retention_mb, or free disk space")]
     Space(u64),
     #[error(transparent)]
     Log(#[from] LogReadError),
@@ -37,15 +35,24 @@ pub(super) enum BackfillError {
     Io(#[from] Errno),
 }
 
-/// An interval to rebuild, and what that may cost.
+/// What a backfill needs to know while it runs.
 #[derive(Clone, Copy)]
-pub(super) struct Backfill {
+pub struct BackfillHost<'a> {
+    pub now_ms: &'a dyn Fn() -> u64,
+    /// Whether the process still has memory to spare. The server's own tree may grow meanwhile.
+    pub has_memory: &'a dyn Fn() -> bool,
+}
+
+/// An interval to rebuild, and what that may cost.
+pub struct Backfill {
+    pub(super) source: ArchiveSource,
     /// 0, or the zxid of a snapshot.
-    pub start: Zxid,
+    pub(super) start: Zxid,
+    /// The changes after this zxid are needed. Earlier ones are kept if there is space.
+    pub(super) after: Zxid,
     /// A batch boundary.
-    pub end: Zxid,
-    pub memory_bytes_max: u64,
-    pub disk_bytes_max: u64,
+    pub(super) end: Zxid,
+    pub(super) disk_bytes_max: u64,
 }
 
 impl Backfill {
@@ -56,43 +63,68 @@ impl Backfill {
         snapshot.or(source.starts_empty().then_some(Zxid::ZERO))
     }
 
+    /// Writes the changes to new files, without previous values if they do not fit otherwise. Leaves no file behind if it fails.
+    pub(super) fn run<D: Disk>(&self, disk: &D, host: BackfillHost<'_>, on_loaded: impl Fn()) -> Result<ChangeFiles, BackfillError> {
+        let attempt = |copy_bytes_max: u64| {
+            let tree = self.load(disk, host).inspect(|_| on_loaded())?;
+            self.apply_log(disk, host, tree, copy_bytes_max as usize)
+        };
+        match attempt(self.source.free_memory_bytes / COPY_DIVISOR) {
+            Err(BackfillError::Space(_)) => attempt(0),
+            result => result,
+        }
+    }
+
+    pub(super) fn space_error(&self) -> BackfillError {
+        BackfillError::Space(self.disk_bytes_max >> 20)
+    }
+
     /// Loads the tree at the start, unless it is too large.
-    pub(super) fn load<D: Disk>(&self, disk: &D, source: &ArchiveSource) -> Result<(TreeState, LogPosition), BackfillError> {
+    fn load<D: Disk>(&self, disk: &D, host: BackfillHost<'_>) -> Result<(TreeState, LogPosition), BackfillError> {
+        let source = &self.source;
         if self.start == Zxid::ZERO && source.starts_empty() {
             let tree = TreeState::with_seed(false, source.hash_seed);
-            return self.check_memory(tree.memory_bytes() as u64).map(|()| (tree, source.log_base));
+            return self.check_memory(tree.memory_bytes() as u64, host).map(|()| (tree, source.log_base));
         }
         let name = snapshot::file_name(self.start);
-        self.check_memory(disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)? * TREE_BYTES_PER_SNAPSHOT_BYTE)?;
-        let mut loader = SnapshotLoader::with_seed(false, source.hash_seed);
-        let pointer = snapshot::read(disk, &name, source.cluster, |chunk| loader.push(chunk), |_| ())?;
-        Ok((loader.finish()?, pointer.position))
+        self.check_memory(disk.len(&disk.open(&name)?.ok_or(SnapshotFileError::Missing)?)?, host)?;
+        let mut loader = Some(SnapshotLoader::with_seed(false, source.hash_seed));
+        let push = |chunk: &[u8]| {
+            loader.take_if(|_| !(host.has_memory)());
+            loader.iter_mut().for_each(|loader| loader.push(chunk));
+        };
+        let pointer = snapshot::read(disk, &name, source.cluster, push, |_| ())?;
+        Ok((loader.ok_or(self.memory_error())?.finish()?, pointer.position))
     }
 
-    fn check_memory(&self, tree_bytes: u64) -> Result<(), BackfillError> {
-        if tree_bytes > self.memory_bytes_max { Err(BackfillError::Memory(self.memory_bytes_max)) } else { Ok(()) }
+    fn memory_error(&self) -> BackfillError {
+        BackfillError::Memory(self.source.free_memory_bytes >> 20)
     }
 
-    /// Applies the log to the loaded tree and writes the changes to new files. Leaves none behind if it fails.
-    pub(super) fn run<D: Disk>(
+    fn check_memory(&self, tree_bytes: u64, host: BackfillHost<'_>) -> Result<(), BackfillError> {
+        if tree_bytes <= self.source.free_memory_bytes && (host.has_memory)() { Ok(()) } else { Err(self.memory_error()) }
+    }
+
+    fn apply_log<D: Disk>(
         &self,
         disk: &D,
-        source: &ArchiveSource,
+        host: BackfillHost<'_>,
         (mut tree, position): (TreeState, LogPosition),
-        now_ms: u64,
+        copy_bytes_max: usize,
     ) -> Result<ChangeFiles, BackfillError> {
         let limits = ChangeFileLimits { bytes_max: self.disk_bytes_max, bytes_kept: self.disk_bytes_max, keep_ms: 0 };
         let (mut files, mut pending, mut pending_bytes, mut failure) = (ChangeFiles::default(), Vec::<ChangeBatch>::new(), 0, None);
-        let read = feed::for_each(disk, &source.log, position, |batch| {
-            let changes = ChangeRecorder::apply_batch(&mut tree, &batch, (self.memory_bytes_max / COPY_DIVISOR) as usize);
+        let read = feed::for_each(disk, &self.source.log, position, |batch| {
+            let changes = ChangeRecorder::apply_batch(&mut tree, &batch, copy_bytes_max);
             let is_last = changes.end.zxid >= self.end;
             pending_bytes += changes.memory_bytes();
             pending.push(changes);
             if is_last || pending_bytes >= PENDING_BYTES_MAX {
-                files.append(disk, std::mem::take(&mut pending).iter(), limits, now_ms);
-                (pending_bytes, failure) = (0, (files.start() != self.start).then_some(BackfillError::Space(self.disk_bytes_max)));
+                files.append(disk, std::mem::take(&mut pending).iter(), limits, (host.now_ms)());
+                pending_bytes = 0;
+                failure = (files.start() > self.after).then(|| self.space_error());
+                failure = failure.take().or(self.check_memory(tree.memory_bytes() as u64, host).err());
             }
-            failure = failure.take().or(self.check_memory(tree.memory_bytes() as u64).err());
             failure.is_none() && !is_last
         });
         let incomplete = (files.end().zxid != self.end).then_some(LogReadError::Gone);

@@ -35,7 +35,7 @@ pub fn is_change_file(name: &str) -> bool {
 pub struct ChangeFileLimits {
     /// Never exceeded.
     pub bytes_max: u64,
-    /// Beyond this size, a file is kept only for `keep_ms`.
+    /// Beyond this size, a file is kept only for `keep_ms`, except during and shortly after a backfill.
     pub bytes_kept: u64,
     pub keep_ms: u64,
 }
@@ -136,7 +136,6 @@ pub(super) struct ChangeFiles {
     end: FeedPosition,
     /// The last file takes further records. One from an earlier run does not, because it may have an invalid tail.
     is_appendable: bool,
-    has_dropped: bool,
 }
 
 impl ChangeFiles {
@@ -165,11 +164,6 @@ impl ChangeFiles {
         self.bytes
     }
 
-    /// Returns whether recorded changes have been given up in this run.
-    pub(super) fn has_dropped(&self) -> bool {
-        self.has_dropped
-    }
-
     /// Drops the batches that end after `until`, and an invalid tail.
     fn truncate<D: Disk>(&mut self, disk: &D, until: Zxid) {
         (self.end, self.is_appendable) = (FeedPosition::default(), false);
@@ -188,7 +182,6 @@ impl ChangeFiles {
 
     /// Drops the oldest `count` files.
     fn drop_oldest<D: Disk>(&mut self, disk: &D, count: usize) {
-        self.has_dropped |= count > 0;
         for file in self.files.drain(..count) {
             remove(disk, &file);
             self.bytes -= file.bytes;
@@ -219,7 +212,8 @@ impl ChangeFiles {
         now_ms: u64,
     ) {
         let mut batches = batches.peekable();
-        let file_bytes = (limits.bytes_max / 16).clamp(FILE_BYTES.0, FILE_BYTES.1);
+        let usual_bytes = if limits.keep_ms > 0 { limits.bytes_max } else { limits.bytes_kept.min(limits.bytes_max) };
+        let file_bytes = (usual_bytes / 16).clamp(FILE_BYTES.0, FILE_BYTES.1);
         while let Some(&first) = batches.peek() {
             if self.end.zxid > first.start.zxid {
                 self.truncate(disk, first.start.zxid);
@@ -236,7 +230,6 @@ impl ChangeFiles {
                 end = batch.end;
             }
             self.trim(disk, limits, records.bytes as u64, now_ms);
-            self.has_dropped |= records.bytes as u64 > limits.bytes_max;
             if (1..=limits.bytes_max).contains(&(records.bytes as u64)) {
                 match self.write(disk, &records, file_bytes, now_ms) {
                     Ok(file) => sizes.into_iter().for_each(|(batch, bytes)| file.note(batch, bytes)),

@@ -44,11 +44,6 @@ impl ChangeCursor {
         ChangeCursor { position, precision: CursorPrecision::Position }
     }
 
-    /// Whether a server has named the whole position.
-    pub(crate) fn is_exact(&self) -> bool {
-        self.precision == CursorPrecision::Position
-    }
-
     pub(crate) fn at_zxid(zxid: Zxid) -> ChangeCursor {
         ChangeCursor { precision: CursorPrecision::Zxid, ..ChangeCursor::after(zxid) }
     }

@@ -55,8 +55,6 @@ pub struct FeedStats {
 struct RecordedRange {
     /// The position of the tree that was last loaded, at startup or from a peer's snapshot.
     loaded_at: FeedPosition,
-    trees_loaded: u64,
-    has_overflowed: bool,
     /// [`DeletedAcls`] has seen every batch after `indexed_after`, up to `end`.
     indexed_after: Zxid,
     end: FeedPosition,
@@ -140,7 +138,7 @@ impl FeedHub {
         }
         range.end = batch.end;
         if range.lean_bytes > self.queue_bytes_max() {
-            (range.queue, range.queue_bytes, range.lean_bytes, range.has_overflowed) = (Vec::new(), 0, 0, true);
+            (range.queue, range.queue_bytes, range.lean_bytes) = (Vec::new(), 0, 0);
         }
         // Small writes can produce copies faster than any disk takes them. The rest of a batch is about as large as its log write.
         if range.queue_bytes > self.queue_bytes_max() {
@@ -187,7 +185,6 @@ impl FeedHub {
     pub(crate) fn set_loaded_at(&self, cluster: u128, position: LogPosition) {
         let (mut range, position) = (self.range(), feed_position(cluster, position));
         range.loaded_at = position;
-        range.trees_loaded += 1;
         self.enqueue(range, Arc::new(ChangeBatch::at(position)));
     }
 
@@ -197,12 +194,6 @@ impl FeedHub {
         if range.end.zxid < position.zxid {
             self.enqueue(range, Arc::new(ChangeBatch::at(position)));
         }
-    }
-
-    /// Returns whether this run has lost batches on their way to the change files, or may have missed a feed mark in a peer's snapshot.
-    pub(super) fn has_gap(&self) -> bool {
-        let range = self.range();
-        range.has_overflowed || range.trees_loaded > 1
     }
 
     pub(super) fn loaded_at(&self) -> FeedPosition {

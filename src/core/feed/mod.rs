@@ -27,6 +27,8 @@ mod watermarks;
 pub(crate) use access::ChangeAccess;
 pub(crate) use archive::ArchiveOutcome;
 pub use archive::{ArchiveRead, ArchiveReply, ArchiveSource, FeedArchive};
+#[doc(hidden)]
+pub use backfill::{Backfill, BackfillHost};
 pub(crate) use batch::{ChangeBatch, RecordedChange};
 pub use files::{ChangeFileLimits, is_change_file};
 pub(crate) use history::{ChangeCursor, ChangeHistory, ReadCheck, ScanOutcome};

@@ -206,11 +206,10 @@ impl Shard {
             conn.move_event(message);
             self.metrics.stats.sent_besides += 1;
         }
-        let is_resuming = consumer.cursor.is_exact();
         self.consumers.count_changes_sent(changes);
         match outcome {
             ScanOutcome::Paused => return ReaderWait::Turn,
-            ScanOutcome::Missing(after) => return ReaderWait::Archive(ArchiveRead { after, is_resuming, watermark_of: None }),
+            ScanOutcome::Missing(after) => return ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
             ScanOutcome::CaughtUp => self.consumers.set_idle(conn.id),
             ScanOutcome::Failed(error) => self.fail_feed(conn, error),
         }

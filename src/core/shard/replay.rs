@@ -227,7 +227,7 @@ impl Shard {
             return self.finish_replay(conn, None);
         }
         if *needs_watermark {
-            return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, is_resuming: false, watermark_of: Some(conn.session) });
+            return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, watermark_of: Some(conn.session) });
         }
         let (frame, acl_cache, mut fired, mut bytes) = (&mut readers.scratch, AclResultCache::default(), Vec::new(), 0);
         let ids = conn.ids.clone();
@@ -265,7 +265,7 @@ impl Shard {
         *work += scanned.work + bytes as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         match outcome {
             ScanOutcome::Paused => ReaderWait::Turn,
-            ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead { after, is_resuming: false, watermark_of: None }),
+            ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
             ScanOutcome::CaughtUp => self.finish_replay(conn, None),
             ScanOutcome::Failed(error) => self.finish_replay(conn, Some(error)),
         }
