@@ -187,3 +187,19 @@ def test_client_properties_can_skip_the_host_but_not_the_issuer(pki, both):
 
     assert run("ca.crt", "false").returncode == 0
     assert b"another host" in run("ca.crt", "true").stderr and b"not issued by" in run("ec.crt", "false").stderr
+
+
+CONSTRAINTS = servers.ROOT / "tests" / "tls" / "constraints"
+# ZooKeeper's and Falconer's verdicts. docs/operating/tls.md lists the differences.
+CHAINS = {
+    (True, True): "name-inside address-inside not-a-host outside-with-host outside-of-anchor server-only-issuer six-intermediates large",
+    (False, False): "name-outside address-outside outside-with-address server-only-leaf false-intermediates false-and-large",
+    (True, False): "directory-name policy-constraints seven-intermediates",
+}
+
+
+def test_constraints_of_intermediates(pki, make_server):
+    trust = pki.join("constraints.pem", CONSTRAINTS / "root.crt", CONSTRAINTS / "constrained-root.crt")
+    pair = [make_server(pki.settings() | {"ssl.trustStore.location": trust}, apache=apache).start() for apache in (True, False)]
+    expected = {name: verdict for verdict, names in CHAINS.items() for name in names.split()}
+    assert {name: tuple(accepts(server, CONSTRAINTS / f"{name}.pem") for server in pair) for name in expected} == expected

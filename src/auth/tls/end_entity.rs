@@ -2,16 +2,23 @@
 //!
 //! webpki applies the rules of public CAs, and rejects some certificates that Java accepts and OpenSSL makes by default. Such a
 //! certificate is encoded again as version 3, without the extensions that restrict nothing. webpki validates the path of that copy, and
-//! [`OriginalSignature`] makes it verify the issuer's signature over the original bytes.
+//! [`OriginalSignature`] makes it verify the issuer's signature over the original bytes. The same method gives a certificate the
+//! alternative name that its common name stands for, or removes all its extensions.
 
 use super::certificate::Certificate;
 use super::der::{DerReader, encode, tag};
 use rustls::pki_types::{AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use x509_parser::prelude::{ParsedExtension, X509Extension, X509Version};
 
 const VERSION_3: [u8; 5] = [tag::context(0), 3, tag::INTEGER, 1, 2];
 /// Serial number, signature algorithm, issuer, validity, subject and key.
 const BASIC_FIELDS: usize = 6;
+const ALTERNATIVE_NAMES_OID: [u8; 5] = [tag::OID, 3, 0x55, 0x1d, 0x11];
+/// The tags of two kinds of alternative name.
+const DNS_NAME: u8 = 0x82;
+const IP_ADDRESS: u8 = 0x87;
 
 pub(super) struct EndEntity<'a> {
     /// The certificate for webpki.
@@ -28,40 +35,75 @@ struct Rewrite<'a> {
 
 impl<'a> EndEntity<'a> {
     pub(super) fn new(der: &'a [u8]) -> EndEntity<'a> {
-        EndEntity::rewritten(der).unwrap_or(EndEntity { der: der.into(), rewrite: None })
+        EndEntity::without_needless_extensions(der).unwrap_or(EndEntity { der: der.into(), rewrite: None })
+    }
+
+    /// Returns the certificate without extensions, which has a path whenever the original has one. It takes no time to parse.
+    pub(super) fn bare(der: &'a [u8]) -> EndEntity<'a> {
+        EndEntity::rewritten(der, |_| Some(Vec::new())).unwrap_or(EndEntity { der: der.into(), rewrite: None })
+    }
+
+    /// Returns the certificate with its common name as the only alternative name, if Java would check that against name constraints: it
+    /// is an IP address or a host name, and there is no alternative name of that kind.
+    pub(super) fn named_by_subject(certificate: &Certificate<'a>) -> Option<EndEntity<'a>> {
+        let name = certificate.common_name()?;
+        let is_label =
+            |label: &str| !label.is_empty() && !label.starts_with('-') && label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-');
+        let (kind, name) = match name.parse() {
+            Ok(IpAddr::V4(address)) => (IP_ADDRESS, address.octets().to_vec()),
+            Ok(IpAddr::V6(address)) => (IP_ADDRESS, address.octets().to_vec()),
+            Err(_) => name.split('.').all(is_label).then(|| (DNS_NAME, name.as_bytes().to_vec()))?,
+        };
+        let mut names = certificate.alternative_names.unwrap_or(DerReader(&[]));
+        if std::iter::from_fn(|| names.value()).any(|other| other.tag == kind) {
+            return None;
+        }
+        let value = encode(tag::OCTET_STRING, &encode(tag::SEQUENCE, &encode(kind, &name)?)?)?;
+        EndEntity::rewritten(certificate.der(), |_| encode(tag::SEQUENCE, &[&ALTERNATIVE_NAMES_OID[..], &value].concat()))
     }
 
     /// Returns `None` if the certificate needs no change, or is malformed.
-    fn rewritten(der: &'a [u8]) -> Option<EndEntity<'a>> {
+    fn without_needless_extensions(der: &'a [u8]) -> Option<EndEntity<'a>> {
         let parsed = Certificate::read(der).filter(|certificate| certificate.der() == der)?.parsed;
-        let is_version_1 = parsed.version == X509Version::V1;
-        if !is_version_1 && !parsed.extensions().iter().any(restricts_nothing) {
+        if parsed.version != X509Version::V1 && !parsed.extensions().iter().any(restricts_nothing) {
             return None;
         }
-        let mut rest = DerReader(der).open(tag::SEQUENCE)?;
-        let signed = rest.take(tag::SEQUENCE)?;
-        let mut fields = DerReader(if is_version_1 { signed.content } else { signed.content.strip_prefix(&VERSION_3)? });
-        let mut content = VERSION_3.to_vec();
-        for _ in 0..BASIC_FIELDS {
-            content.extend(fields.value()?.whole);
-        }
-        if !is_version_1 {
-            let (mut encoded, mut kept) = (fields.open(tag::context(3))?.open(tag::SEQUENCE)?, Vec::new());
+        EndEntity::rewritten(der, |mut encoded| {
+            let mut kept = Vec::new();
             for extension in parsed.extensions() {
                 let bytes = encoded.value()?.whole;
                 kept.extend(if restricts_nothing(extension) { &[] } else { bytes });
             }
-            kept.extend(encoded.0);
-            content.extend(encode(tag::context(3), &encode(tag::SEQUENCE, &kept)?)?);
+            Some([&kept, encoded.0].concat())
+        })
+    }
+
+    /// Encodes the certificate as version 3, with the extensions that `edit` makes of its own.
+    fn rewritten(der: &'a [u8], edit: impl FnOnce(DerReader<'a>) -> Option<Vec<u8>>) -> Option<EndEntity<'a>> {
+        let mut rest = DerReader(der).open(tag::SEQUENCE)?;
+        let signed = rest.take(tag::SEQUENCE)?;
+        let (mut fields, mut content) = (signed.inside(), VERSION_3.to_vec());
+        let version = fields.take(tag::context(0));
+        for _ in 0..BASIC_FIELDS {
+            content.extend(fields.value()?.whole);
+        }
+        let has_extensions = version.is_some_and(|version| version.whole == VERSION_3) && !fields.is_empty();
+        let extensions = edit(if has_extensions { fields.open(tag::context(3))?.open(tag::SEQUENCE)? } else { DerReader(&[]) })?;
+        if !extensions.is_empty() {
+            content.extend(encode(tag::context(3), &encode(tag::SEQUENCE, &extensions)?)?);
         }
         let copy = encode(tag::SEQUENCE, &content).filter(|_| fields.is_empty())?;
         let der = encode(tag::SEQUENCE, &[&copy, rest.0].concat())?.into();
         Some(EndEntity { der, rewrite: Some(Rewrite { original: signed.whole, copy }) })
     }
 
-    /// Adapts `algorithm` for validating this certificate's path.
-    pub(super) fn adapt(&self, algorithm: &'static dyn SignatureVerificationAlgorithm) -> OriginalSignature<'_> {
-        OriginalSignature { algorithm, rewrite: self.rewrite.as_ref() }
+    /// Adapts `algorithm` for validating this certificate's path. Once `failures_left` signatures were invalid, all further ones are.
+    pub(super) fn adapt<'s>(
+        &'s self,
+        algorithm: &'static dyn SignatureVerificationAlgorithm,
+        failures_left: &'s AtomicUsize,
+    ) -> OriginalSignature<'s> {
+        OriginalSignature { algorithm, rewrite: self.rewrite.as_ref(), failures_left }
     }
 }
 
@@ -82,12 +124,18 @@ fn restricts_nothing(extension: &X509Extension<'_>) -> bool {
 pub(super) struct OriginalSignature<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
     rewrite: Option<&'a Rewrite<'a>>,
+    failures_left: &'a AtomicUsize,
 }
 
 impl SignatureVerificationAlgorithm for OriginalSignature<'_> {
     fn verify_signature(&self, public_key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let message = self.rewrite.filter(|rewrite| rewrite.copy == message).map_or(message, |rewrite| rewrite.original);
-        self.algorithm.verify_signature(public_key, message, signature)
+        if self.failures_left.load(Ordering::Relaxed) == 0 {
+            return Err(InvalidSignature);
+        }
+        self.algorithm
+            .verify_signature(public_key, message, signature)
+            .inspect_err(|_| _ = self.failures_left.fetch_sub(1, Ordering::Relaxed))
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {

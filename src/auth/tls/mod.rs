@@ -6,6 +6,7 @@
 
 mod acceptor;
 mod certificate;
+mod chain;
 mod client;
 mod crypto;
 pub mod der;

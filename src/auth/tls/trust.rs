@@ -4,11 +4,13 @@
 //! * An entry that is a CA is a trust anchor; webpki verifies the chains that lead to it.
 //! * Every entry is pinned: it authenticates its own holder, whatever its issuer. Self-signed certificates rely on this.
 //! * An entry that is not a CA authenticates nothing else.
+//! * The name constraints of an intermediate also apply to a common name that stands for a host. Its extended key usage is ignored.
 //!
 //! Unlike in Java, a pinned certificate must also be within its validity period and absent from the revocation lists.
 //! Revocation lists come from files only.
 
 use super::certificate::Certificate;
+use super::chain::CandidateIssuers;
 use super::crypto::PROVIDER;
 use super::end_entity::EndEntity;
 use super::error::TlsConfigError;
@@ -17,11 +19,19 @@ use super::identity::TlsRole;
 use super::revocation::parse_list;
 use super::store::KeyStore;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
+use std::cell::Cell;
 use std::sync::Arc;
-use webpki::{CertRevocationList, EndEntityCert, KeyUsage, OwnedCertRevocationList, RevocationOptionsBuilder, UnknownStatusPolicy};
+use std::sync::atomic::AtomicUsize;
+use webpki::{
+    CertRevocationList, EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage, OwnedCertRevocationList,
+    RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
+};
+
+/// A larger certificate is parsed only after its signature has been verified, because thousands of extensions or names take a long time.
+const PARSED_FIRST_BYTES_MAX: usize = 2 << 10;
 
 /// Implements the methods that all of rustls's verifiers share, which check that the other side holds the key of its certificate.
 macro_rules! verify_handshake_signatures {
@@ -91,33 +101,27 @@ impl TrustStore {
         if let Some(verdict) = self.verify_pinned(own, now) {
             return verdict;
         }
+        let issuers = CandidateIssuers::new(own, others);
+        let failures_max = issuers.failures_max(self.anchors.roots.iter().map(|anchor| &*anchor.subject));
+        let usage = if role == TlsRole::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
+        let search =
+            PathSearch { anchors: &self.anchors.roots, issuers: &issuers.certificates, lists: &self.revocations, failures_max, usage, now };
+        if own.len() > PARSED_FIRST_BYTES_MAX {
+            search.run(&EndEntity::bare(own), &|_| Ok(())).map_err(certificate_error)?;
+        }
         // webpki ignores the key usage of every certificate in a path, and Netscape's certificate type.
-        let is_unfit = |own: Certificate<'_>| match role {
+        let is_unfit = |own: &Certificate<'_>| match role {
             TlsRole::Client => !own.may_sign_handshakes() || !own.netscape_type_allows_clients(),
             TlsRole::Peer => !own.may_sign_handshakes(),
             TlsRole::Server => false,
         };
-        if Certificate::read(own).is_some_and(is_unfit) {
+        let fields = Certificate::read(own);
+        if fields.as_ref().is_some_and(is_unfit) {
             return Err(CertificateError::InvalidPurpose.into());
         }
-        let issuers: Vec<_> = others.iter().filter(|der| is_ca(der)).cloned().collect();
-        let usage = if role == TlsRole::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
-        self.verify_path(&EndEntity::new(own), &issuers, usage, now).map_err(|error| certificate_error(error).into())
-    }
-
-    fn verify_path(
-        &self,
-        own: &EndEntity<'_>,
-        issuers: &[CertificateDer<'_>],
-        usage: KeyUsage,
-        now: UnixTime,
-    ) -> Result<(), webpki::Error> {
-        let adapted: Vec<_> = PROVIDER.signature_verification_algorithms.all.iter().map(|algorithm| own.adapt(*algorithm)).collect();
-        let algorithms: Vec<_> = adapted.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
-        let lists: Vec<_> = self.revocations.iter().collect();
-        // An issuer without a revocation list has revoked nothing.
-        let lists = RevocationOptionsBuilder::new(&lists).ok().map(|lists| lists.with_status_policy(UnknownStatusPolicy::Allow).build());
-        EndEntityCert::try_from(&own.der)?.verify_for_usage(&algorithms, &self.anchors.roots, issuers, now, usage, lists, None).map(drop)
+        search
+            .run(&EndEntity::new(own), &|path| search.check_issuers(path, fields.as_ref()))
+            .map_err(|error| certificate_error(error).into())
     }
 
     /// Verifies `certificate` as a pinned entry. Returns `None` if it is not an entry, so that its chain decides.
@@ -134,6 +138,59 @@ impl TrustStore {
             Some(_) => return Some(Ok(())),
         };
         Some(Err(error.into()))
+    }
+}
+
+/// The inputs of webpki's search for a path from a certificate to a trust anchor.
+#[derive(Clone, Copy)]
+struct PathSearch<'a> {
+    anchors: &'a [TrustAnchor<'a>],
+    issuers: &'a [CertificateDer<'a>],
+    lists: &'a [CertRevocationList<'static>],
+    failures_max: usize,
+    usage: KeyUsage,
+    now: UnixTime,
+}
+
+impl PathSearch<'_> {
+    /// `check` sees only paths whose signatures are valid.
+    fn run(&self, own: &EndEntity<'_>, check: &dyn Fn(&VerifiedPath<'_>) -> Result<(), webpki::Error>) -> Result<(), webpki::Error> {
+        let failures_left = AtomicUsize::new(self.failures_max);
+        let adapted: Vec<_> =
+            PROVIDER.signature_verification_algorithms.all.iter().map(|algorithm| own.adapt(*algorithm, &failures_left)).collect();
+        let algorithms: Vec<_> = adapted.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
+        let lists: Vec<_> = self.lists.iter().collect();
+        // An issuer without a revocation list has revoked nothing.
+        let lists = RevocationOptionsBuilder::new(&lists).ok().map(|lists| lists.with_status_policy(UnknownStatusPolicy::Allow).build());
+        let usage = EndEntityUsage(Cell::new(Some(self.usage)));
+        EndEntityCert::try_from(&own.der)?
+            .verify_for_usage(&algorithms, self.anchors, self.issuers, self.now, usage, lists, Some(check))
+            .map(drop)
+    }
+
+    /// Applies the rules for intermediates that webpki lacks.
+    fn check_issuers(&self, path: &VerifiedPath<'_>, own: Option<&Certificate<'_>>) -> Result<(), webpki::Error> {
+        let (issuers, mut has_constraints): (Vec<_>, _) = (path.intermediate_certificates().map(|issuer| issuer.der()).collect(), false);
+        for der in &issuers {
+            let issuer = Certificate::read(der).filter(Certificate::is_ca).ok_or(webpki::Error::UnknownIssuer)?;
+            has_constraints |= issuer.parsed.name_constraints() != Ok(None);
+        }
+        let Some(named) = own.filter(|_| has_constraints).and_then(EndEntity::named_by_subject) else { return Ok(()) };
+        // Java ignores the constraints of a trust anchor.
+        let anchor = TrustAnchor { name_constraints: None, ..path.anchor().clone() };
+        PathSearch { anchors: &[anchor], issuers: &issuers, lists: &[], ..*self }.run(&named, &|_| Ok(()))
+    }
+}
+
+/// Checks the extended key usage of the first certificate that webpki asks about, which is the end entity.
+struct EndEntityUsage(Cell<Option<KeyUsage>>);
+
+impl ExtendedKeyUsageValidator for EndEntityUsage {
+    fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        match self.0.take() {
+            Some(usage) => usage.validate(purposes),
+            None => { purposes }.try_for_each(|purpose| purpose.map(drop)),
+        }
     }
 }
 
