@@ -62,20 +62,26 @@ pub(crate) fn check_security_key(
 /// Whether `key` is `name` with a typo: apart from case and separators, it is one edit away, or two for a long name.
 pub(crate) fn is_similar(key: &str, name: &str) -> bool {
     const LONG_NAME_CHARS: usize = 10;
-    let letters = |text: &str| text.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
-    let name = letters(name);
-    strsim::osa_distance(&letters(key), &name) <= if name.len() < LONG_NAME_CHARS { 1 } else { 2 }
+    let letters = |text: &str, max| text.chars().filter(char::is_ascii_alphanumeric).take(max).collect::<String>().to_ascii_lowercase();
+    let name = letters(name, usize::MAX);
+    let (key, edits_max) = (letters(key, name.len() + 3), if name.len() < LONG_NAME_CHARS { 1 } else { 2 });
+    key.len().abs_diff(name.len()) <= edits_max && strsim::osa_distance(&key, &name) <= edits_max
 }
 
 /// Suggests the name that was probably meant: one that is at most two edits away, ignoring case, or has the same last component.
 pub(crate) fn nearest(key: &str, names: impl Iterator<Item = &'static str>) -> Option<&'static str> {
     let wanted = key.to_ascii_lowercase();
-    let last = |name: &str| name.rsplit('.').next().map(str::to_ascii_lowercase);
+    let (wanted_chars, wanted_last) = (wanted.chars().count(), wanted.rsplit('.').next().unwrap_or_default());
     names
         .filter(|name| !name.ends_with('*'))
         .map(|name| {
-            let distance = strsim::levenshtein(&wanted, &name.to_ascii_lowercase());
-            (if last(name) == last(&wanted) { distance.min(2) } else { distance }, name)
+            // The time for an edit distance grows with the product of the lengths.
+            let is_near = name.len().abs_diff(wanted_chars) <= 2;
+            let distance = if is_near { strsim::levenshtein(&wanted, &name.to_ascii_lowercase()) } else { usize::MAX };
+            (
+                if name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case(wanted_last)) { distance.min(2) } else { distance },
+                name,
+            )
         })
         .min_by_key(|(distance, _)| *distance)
         .filter(|(distance, _)| *distance <= 2)

@@ -8,8 +8,11 @@ use std::ops::Range;
 use std::path::Path;
 
 const ROOTS: [&str; 2] = ["clickhouse", "yandex"];
-/// The number of YAML events that aliases may repeat in all.
+/// The number of YAML events that aliases may repeat in all. A scalar counts once more for each [`EVENT_BYTES`] of its text.
 const ALIASED_EVENTS_MAX: usize = 10_000;
+const EVENT_BYTES: usize = 256;
+/// Each item of a list repeats its key. YAML has the same limit for a key that no question mark precedes.
+const KEY_BYTES_MAX: usize = 1024;
 
 fn error(place: ConfigLocation, what: impl Into<String>) -> ConfigError {
     ConfigError::Syntax { place, what: what.into() }
@@ -21,14 +24,28 @@ fn check_depth(depth: usize, place: &ConfigLocation) -> Result<(), ConfigError> 
 
 /// `locate` maps a line number to its location.
 pub(super) fn xml(text: &str, locate: &dyn Fn(usize) -> ConfigLocation) -> Result<Element, ConfigError> {
-    let document =
-        roxmltree::Document::parse(text).map_err(|cause| error(locate(cause.pos().row as usize), format!("invalid XML: {cause}")))?;
+    let document = roxmltree::Document::parse(text)
+        .map_err(|cause| error(locate(cause.pos().row as usize), format!("invalid XML: {}", xml_problem(&cause))))?;
     let line_ends: Vec<usize> = text.match_indices('\n').map(|(at, _)| at).collect();
     let root = xml_element(document.root_element(), &|at| locate(1 + line_ends.partition_point(|end| *end < at)), 0)?;
     if !ROOTS.contains(&root.name.as_str()) {
         return Err(error(root.place, format!("the root element is <{}>, but must be <clickhouse>", root.name)));
     }
     Ok(root)
+}
+
+/// Describes an error without the text that caused it, which may be part of a secret.
+fn xml_problem(cause: &roxmltree::Error) -> String {
+    use roxmltree::Error::*;
+    let (what, at) = match cause {
+        UnknownEntityReference(_, at) | EntityResolver(at, _) => ("unknown entity reference; write & as &amp;", at),
+        UnexpectedCloseTag(.., at) => ("the closing tag does not match the open element", at),
+        DuplicatedNamespace(_, at) | UnknownNamespace(_, at) => ("unknown or repeated namespace prefix", at),
+        DuplicatedAttribute(_, at) => ("repeated attribute", at),
+        NonXmlChar(_, at) | InvalidChar(.., at) | InvalidChar2(.., at) => ("unexpected character", at),
+        other => return other.to_string(),
+    };
+    format!("{what} at {at}")
 }
 
 fn xml_element(node: roxmltree::Node<'_, '_>, locate: &dyn Fn(usize) -> ConfigLocation, depth: usize) -> Result<Element, ConfigError> {
@@ -59,21 +76,30 @@ pub(super) fn yaml(text: &str, file: &Path) -> Result<Element, ConfigError> {
 
 type LocatedEvent<'a> = (Event<'a>, ConfigLocation);
 
+fn event_weight((event, _): &LocatedEvent<'_>) -> usize {
+    if let Event::Scalar(text, ..) = event { 1 + text.len() / EVENT_BYTES } else { 1 }
+}
+
 /// Returns the scalars and the starts and ends of collections, with each alias replaced by the events of its anchor.
 fn yaml_events<'a>(text: &'a str, file: &Path) -> Result<Vec<LocatedEvent<'a>>, ConfigError> {
     let (mut events, mut open, mut anchors, mut aliased) = (Vec::new(), Vec::new(), BTreeMap::<usize, Range<usize>>::new(), 0);
     for parsed in Parser::new_from_str(text) {
-        let (event, span) =
-            parsed.map_err(|cause| error(ConfigLocation::line(file, cause.marker().line()), format!("invalid YAML: {}", cause.info())))?;
+        let (event, span) = parsed.map_err(|cause| {
+            // This message goes on to quote the character, which may be part of a secret.
+            let what = Some("unexpected character").filter(|start| cause.info().starts_with(start)).unwrap_or(cause.info());
+            error(ConfigLocation::line(file, cause.marker().line()), format!("invalid YAML: {what}"))
+        })?;
         let (place, index) = (ConfigLocation::line(file, span.start.line()), events.len());
         match event {
             Event::Scalar(_, _, anchor, _) => anchors.extend([(anchor, index..index + 1)]),
             Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => open.push((anchor, index)),
             Event::SequenceEnd | Event::MappingEnd => anchors.extend(open.pop().map(|(anchor, start)| (anchor, start..index + 1))),
             Event::Alias(anchor) => {
-                let range = anchors.get(&anchor).filter(|range| aliased + range.len() <= ALIASED_EVENTS_MAX);
+                let range = anchors.get(&anchor).filter(|range| {
+                    aliased += events[(*range).clone()].iter().map(event_weight).sum::<usize>();
+                    aliased <= ALIASED_EVENTS_MAX
+                });
                 let range = range.ok_or_else(|| error(place, "invalid YAML: an alias is recursive or repeats too much"))?;
-                aliased += range.len();
                 events.extend_from_within(range.clone());
                 continue;
             }
@@ -108,6 +134,9 @@ fn yaml_value<'a>(
                 let (Event::Scalar(name, ..), Some((first, _))) = (name, events.next()) else {
                     return Err(error(place, "invalid YAML: a key must be a name"));
                 };
+                if name.len() > KEY_BYTES_MAX {
+                    return Err(error(place, format!("invalid YAML: a key is longer than {KEY_BYTES_MAX} bytes")));
+                }
                 for child in yaml_value(&Element::new(&name, place), first, events, depth + 1)? {
                     match name.strip_prefix('@') {
                         Some(attribute) => element.attributes.extend([(attribute.into(), child.text)]),

@@ -138,11 +138,14 @@ fn mistakes_and_unsafe_keys_stop_the_start() {
         ("", "k.xml:1: invalid XML"),
         (&XML.replace("</tcp_port>", "</tcp>"), "k.xml:5: invalid XML"),
         (&XML[..100], "invalid XML"),
+        ("<clickhouse><password>a&hunter2;</password></clickhouse>", "write & as &amp;"),
+        ("<clickhouse><password>a<hunter2>b</password></clickhouse>", "does not match the open element"),
+        ("<clickhouse><password>a<hunter2:b/></password></clickhouse>", "namespace prefix"),
         ("<config/>", "must be <clickhouse>"),
         (&"<a>".repeat(100_000), "k.xml:1: "),
     ];
     for (xml, expected) in cases {
         let error = load(&[("k.xml", xml.as_bytes())]).unwrap_err();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }
