@@ -118,6 +118,25 @@ pub(crate) fn result_bytes(state: &TreeView, session: i64, op: &ReadOp<'_>) -> u
     }
 }
 
+/// Returns an upper bound on the total length of the paths below a node.
+pub(crate) fn path_bytes_below(node: NodeRef<'_>) -> usize {
+    node.weight_below() * 256
+}
+
+/// Estimates the work of a read that is too long for a shard, which decides its place in the queue.
+pub(crate) fn of_long_read(state: &TreeView, session: i64, op: i32, body: &[u8]) -> u64 {
+    let of = |op: ReadOp<'_>| match &op {
+        ReadOp::ListRecursive(list) => state.find(&list.path).map_or(0, path_bytes_below) as u64,
+        ReadOp::Request(request) => reply_bytes(state, session, request) as u64,
+    };
+    match op {
+        opcode::MULTI_READ if body.len() as u64 > SMALL_SHARE => GATHERED_BYTES_MAX as u64,
+        opcode::MULTI_READ => ReadOp::decode_all(body).flatten().map(of).sum(),
+        LIST_RECURSIVE => ListRecursive::decode(&mut JuteReader::new(body)).map(ReadOp::ListRecursive).map_or(0, of),
+        op => Request::decode(op, body).map(ReadOp::Request).map_or(0, of),
+    }
+}
+
 /// Like [`reply_bytes`], for a frame queued behind writes of its own connection, which may enlarge the result. `written_bytes`: the size of
 /// the largest of those writes.
 pub fn held_reply_bytes(state: &TreeView, session: i64, frame: &[u8], written_bytes: usize) -> usize {

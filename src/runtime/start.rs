@@ -279,7 +279,8 @@ impl RunningServer {
             let milestones = sender.clone();
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
-        let (mut cores, budgets) = (Vec::new(), Arc::new(SharedBudgets::default()));
+        let (mut cores, budgets) =
+            (Vec::new(), Arc::new(SharedBudgets::with_memory(server.plan.tree_and_large_bytes(placements.cores().len()))));
         for (core, (((commits, submits), responses), first_view)) in
             readers.into_iter().zip(submit_ends).zip(response_ends).zip(first_views).enumerate()
         {

@@ -250,6 +250,29 @@ def test_a_full_tree_and_greedy_clients_fit_in_128_mib(memory_limit, make_server
     assert metric(server, "partial_requests_closed") > 0
 
 
+@needs_root
+@pytest.mark.time_limit(180)
+@pytest.mark.parametrize("feed", ["false", "true"])
+def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, feed):
+    settings = {"jute.maxbuffer": 65 * MIB, "maxSessionTimeout": 600_000, "feed.always_buffer": feed}
+    server, value = make_server(SETTINGS | settings, prefix=memory_limit(512)).start(), os.urandom(MIB) * 64
+    client = wire.open_session(server.port, timeout_ms=600_000)
+    client.sock.settimeout(120)
+    client.create("/0", value)
+    for _ in range(4):
+        client.send(wire.SET_DATA, wire.set_data_record("/0", value))
+    for number in range(1, 8):
+        client.send(wire.CREATE, wire.create_record(f"/{number}", value))
+    codes, created = [client.receive_reply().err for _ in range(11)], 2 if feed == "true" else 4
+    assert codes == [wire.OK] * (4 + created) + [-1] * (7 - created) and "add memory or delete nodes" in server.log()
+    readers = [wire.open_session(server.port, timeout_ms=600_000) for _ in range(4)]
+    for reader in readers:
+        reader.send(wire.GET_DATA, wire.path_watch("/0"))
+    wire.eventually(lambda: metric(server, "readers_closed") > 0)
+    client.delete("/0")
+    wire.eventually(lambda: client.code(wire.CREATE, wire.create_record("/again", value)) == wire.OK)
+
+
 @slow
 @needs_root
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):

@@ -17,7 +17,7 @@ use falconer_wire::extension::ExtensionRequest;
 use falconer_wire::operation::Operation;
 use falconer_wire::record::AuthId;
 use falconer_wire::request::{AclList, MultiOps, Request};
-use falconer_wire::txn::{ArchivedChange, ArchivedOp};
+use falconer_wire::txn::{ArchivedChange, ArchivedOp, Origin};
 use std::fmt::Write;
 
 /// A request without a response after this long is assumed to be lost with its leader.
@@ -140,6 +140,14 @@ impl ShardAuditLog {
         };
         if let Some(audited) = self.in_flight.remove(&(conn, sequence)) {
             self.report(&audited, None, result);
+        }
+    }
+
+    /// Logs a write that the shard has rejected without submitting it.
+    pub(super) fn on_rejected(&mut self, conn: &ClientConn, op: i32, body: &[u8], now_ms: u64) {
+        if self.is_enabled() {
+            self.on_submitted(conn, Origin::NO_REQUEST, op, body, now_ms);
+            self.in_flight.remove(&(conn.id, Origin::NO_REQUEST)).into_iter().for_each(|audited| self.report(&audited, None, "failure"));
         }
     }
 

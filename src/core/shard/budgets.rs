@@ -19,9 +19,17 @@ pub struct SharedBudgets {
     queued: SharedUsage,
     watches: SharedUsage,
     sessions: Mutex<SessionAddresses>,
+    /// The memory for the tree and for large requests and responses together, and what large writes have reserved of it.
+    memory_bytes: Option<u64>,
+    reserved_bytes: AtomicU64,
 }
 
 impl SharedBudgets {
+    /// Creates budgets under which large requests and responses get only what the tree leaves of `memory_bytes`.
+    pub fn with_memory(memory_bytes: u64) -> SharedBudgets {
+        SharedBudgets { memory_bytes: Some(memory_bytes), ..SharedBudgets::default() }
+    }
+
     pub(super) fn sessions(&self) -> MutexGuard<'_, SessionAddresses> {
         self.sessions.lock().expect("lock poisoned")
     }
@@ -37,6 +45,7 @@ struct SharedUsage {
 /// One shard's view of one budget.
 pub(super) struct Budget {
     pub total: u64,
+    configured: u64,
     published: u64,
     elsewhere: u64,
     other_shards: u64,
@@ -44,7 +53,12 @@ pub(super) struct Budget {
 
 impl Budget {
     fn new(total: usize) -> Budget {
-        Budget { total: total as u64, published: 0, elsewhere: 0, other_shards: 0 }
+        Budget { total: total as u64, configured: total as u64, published: 0, elsewhere: 0, other_shards: 0 }
+    }
+
+    /// Keeps the total within `bytes` as well as its configured value. Returns whether it has changed.
+    pub(super) fn cap(&mut self, bytes: u64) -> bool {
+        std::mem::replace(&mut self.total, bytes.min(self.configured)) != self.total
     }
 
     /// Publishes this shard's usage and reads that of the others. Returns whether theirs has changed.
@@ -87,6 +101,28 @@ impl ShardBudgets {
     pub(super) fn new(shared: Arc<SharedBudgets>, totals: &ShardLimits) -> ShardBudgets {
         let [unparsed, queued, watches] = [totals.unparsed_bytes_max, totals.queued_bytes_max, totals.watch_bytes_max].map(Budget::new);
         ShardBudgets { shared, unparsed, queued, watches }
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.shared.memory_bytes.unwrap_or(u64::MAX)
+    }
+
+    /// Returns the requests and responses that the other shards hold.
+    pub(super) fn buffered_elsewhere(&self) -> u64 {
+        self.unparsed.elsewhere + self.queued.elsewhere
+    }
+
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.shared.reserved_bytes.load(Relaxed)
+    }
+
+    /// Reserves memory for a large write if all reservations then fit in `bytes_max`. Otherwise returns what is reserved already.
+    pub(super) fn reserve(&self, bytes: u64, bytes_max: u64) -> Result<(), u64> {
+        self.shared.reserved_bytes.try_update(Relaxed, Relaxed, |reserved| Some(reserved + bytes).filter(|all| *all <= bytes_max)).map(drop)
+    }
+
+    pub(super) fn release(&self, bytes: u64) {
+        self.shared.reserved_bytes.fetch_sub(bytes, Relaxed);
     }
 
     /// Publishes this shard's usage. Returns whether that of the other shards has changed.

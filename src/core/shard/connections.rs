@@ -205,11 +205,15 @@ impl Shard {
     pub(super) fn exchange_usage(&mut self) {
         let usage = self.conns.usage();
         if self.budgets.exchange(usage.unparsed_bytes, usage.queued_bytes, self.watches().bytes() as u64) {
-            let bounds = &mut Arc::make_mut(&mut self.config).bounds;
-            bounds.unparsed_bytes_max = self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
-            bounds.queued_bytes_max = self.budgets.queued.available() as usize;
-            bounds.watch_bytes_max = self.budgets.watches.available() as usize;
+            self.apply_budgets();
         }
+    }
+
+    pub(super) fn apply_budgets(&mut self) {
+        let bounds = &mut Arc::make_mut(&mut self.config).bounds;
+        bounds.unparsed_bytes_max = self.budgets.unparsed.retained(self.budgets.unparsed.total) as usize;
+        bounds.queued_bytes_max = self.budgets.queued.available() as usize;
+        bounds.watch_bytes_max = self.budgets.watches.available() as usize;
     }
 
     /// Enforces the shared limit on partially received requests by closing the connection with the largest.

@@ -1,8 +1,9 @@
 //! Reads that are too slow for a core that serves clients: long child lists and large multiReads.
 //!
 //! Another thread serves each from the view that was current when it was executed. Its watch is set at once and its response keeps its
-//! position in the output, so the client sees no difference. A shard runs one at a time, in arrival order, and starts none while unread
-//! responses are at their memory limit.
+//! position in the output, so the client sees no difference. A shard runs one at a time, and starts none while unread responses are at
+//! their memory limit. The order is that of fair queuing: a read passes costlier ones of other connections, but only a bounded amount of
+//! later work passes it.
 
 use super::ShardConfig;
 use super::audit::DeniedReads;
@@ -11,11 +12,13 @@ use super::connection_table::ConnectionTable;
 use super::reads::{ChildListCache, ReadContext};
 use crate::acl::identities::Identities;
 use crate::conn_id::ConnId;
+use crate::cost;
 use crate::keeper::KeeperProfile;
 use crate::tree::TreeView;
 use crate::watch::Watches;
+use falconer_wire::limits::READ_WORK_MAX;
 use falconer_wire::record::AuthId;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -59,18 +62,35 @@ pub(super) struct LongReadRequest {
     pub at_us: u64,
 }
 
+struct WaitingRead {
+    request: LongReadRequest,
+    view: Arc<TreeView>,
+    work: u64,
+}
+
 /// The long reads of one shard. Each has a placeholder in its connection's output.
 #[derive(Default)]
 pub(super) struct LongReads {
-    waiting: VecDeque<(LongReadRequest, Arc<TreeView>)>,
+    /// By the value that `started_work` would have after the read if no other connection were waiting, and then by arrival.
+    waiting: BTreeMap<(u64, u64), WaitingRead>,
+    arrivals: u64,
+    /// The estimated work of all reads that have been started.
+    started_work: u64,
     in_flight: Option<LongReadRequest>,
 }
 
 impl LongReads {
     /// Queues a long read. The connection executes nothing more until its response is ready.
     pub(super) fn push(&mut self, conn: &mut ClientConn, frame: &[u8], ids: Rc<Identities>, at_us: u64, view: Arc<TreeView>) {
+        let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
+        let work = cost::of_long_read(&view, conn.session, op, body).max(READ_WORK_MAX);
+        // The responses of one connection fill its placeholders in order.
+        let mut own = self.waiting.iter().rev().filter(|(_, waiting)| waiting.request.conn == conn.id);
+        let previous = if conn.backlog.has_placeholder() { own.next().map_or(0, |((due, _), _)| *due) } else { 0 };
         conn.append(None);
-        self.waiting.push_back((LongReadRequest { conn: conn.id, frame: frame.into(), ids, at_us }, view));
+        self.arrivals += 1;
+        let request = LongReadRequest { conn: conn.id, frame: frame.into(), ids, at_us };
+        self.waiting.insert((previous.max(self.started_work) + work, self.arrivals), WaitingRead { request, view, work });
     }
 
     /// Starts the next read, unless one is in flight.
@@ -80,7 +100,11 @@ impl LongReads {
         keeper: &Arc<KeeperProfile>,
         conns: &ConnectionTable,
     ) -> Option<LongRead> {
-        let (request, view) = self.waiting.pop_front_if(|_| self.in_flight.is_none())?;
+        if self.waiting.is_empty() || self.in_flight.is_some() {
+            return None;
+        }
+        let (_, WaitingRead { request, view, work }) = self.waiting.pop_first()?;
+        self.started_work += work;
         let ClientConn { session, of_keeper, .. } = *conns.get(request.conn).expect("reads of closed connections are cancelled");
         let LongReadRequest { frame, ids, .. } = self.in_flight.insert(request);
         let (config, keeper) = (config.clone(), keeper.clone());
@@ -93,11 +117,11 @@ impl LongReads {
 
     /// Drops the queued reads of a closed connection.
     pub(super) fn cancel(&mut self, conn: ConnId) {
-        self.waiting.retain(|(request, _)| request.conn != conn);
+        self.waiting.retain(|_, waiting| waiting.request.conn != conn);
     }
 
     /// Returns the connections that wait for a long read.
     pub(super) fn waiting_conns(&self) -> impl Iterator<Item = ConnId> {
-        self.waiting.iter().map(|(request, _)| request).chain(&self.in_flight).map(|request| request.conn)
+        self.waiting.values().map(|waiting| &waiting.request).chain(&self.in_flight).map(|request| request.conn)
     }
 }

@@ -29,6 +29,7 @@ mod handshakes;
 mod input;
 mod inspect;
 mod keeper;
+mod large_writes;
 pub mod login_throttle;
 mod long_reads;
 pub mod meter;
@@ -101,6 +102,7 @@ pub struct Shard {
     rates: Arc<rates::RateLimiter>,
     scheduler: scheduler::Scheduler,
     children_cache: reads::ChildListCache,
+    large_writes: large_writes::LargeWrites,
     long_reads: long_reads::LongReads,
     submits: submits::SubmitQueue,
     completions: submits::CompletionQueue,
@@ -151,6 +153,7 @@ impl Shard {
             rates: Default::default(),
             scheduler: scheduler::Scheduler::new(config.credit_pool.clone()),
             children_cache: Default::default(),
+            large_writes: Default::default(),
             long_reads: Default::default(),
             submits: Default::default(),
             completions: Default::default(),
@@ -226,6 +229,7 @@ impl Shard {
         self.unpark_handshakes();
         self.sessions.expire_read_only(&self.conns, now_ms).into_iter().for_each(|id| self.with_conn(id, Shard::close));
         self.login_throttle.tidy(now_ms);
+        self.tick_large_writes();
         self.shed_unparsed();
         self.enforce_queued_limit();
         self.tick_readers();

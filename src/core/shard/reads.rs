@@ -197,8 +197,8 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When the shard's total is
-    /// exceeded, each connection may still have a few.
+    /// Returns the limit that the request's watches could exceed; watches that already exist are counted again. When its share of the
+    /// total is exceeded, a connection may still have a few.
     pub fn too_many_watches(&self, request: &Request<'_>) -> Option<WatchLimit> {
         let (count, bytes) = watches_requested(request);
         self.exceeded_watch_limit(count, bytes)
@@ -210,14 +210,17 @@ impl<'a> ReadContext<'a> {
             return None;
         }
         let bounds = self.bounds;
-        let (all_bytes, own_bytes) = (self.watches.bytes(), self.watches.bytes_of(self.conn));
+        let (all_bytes, own_bytes, own_count) =
+            (self.watches.bytes(), self.watches.bytes_of(self.conn), self.watches.watched_by(self.conn));
         let exceeds = |have: usize, wanted: usize, most: usize, what| (have + wanted > most).then_some(WatchLimit { most, what });
-        exceeds(self.watches.watched_by(self.conn), count, bounds.watches_per_connection_max, "watches per connection")
+        exceeds(own_count, count, bounds.watches_per_connection_max, "watches per connection")
             .or_else(|| exceeds(own_bytes, bytes, bounds.watch_bytes_per_connection_max, "bytes of watches per connection"))
             .or_else(|| {
                 exceeds(own_bytes, bytes, SMALL_SHARE as usize, "").and_then(|_| {
-                    exceeds(self.watches.watch_count(), count, bounds.watches_max, "watches")
-                        .or_else(|| exceeds(all_bytes, bytes, bounds.watch_bytes_max, "bytes of watches"))
+                    let share = cost::share_of(bounds.watches_max, self.watches.watch_count().saturating_sub(own_count));
+                    let share_bytes = cost::share_of(bounds.watch_bytes_max, all_bytes.saturating_sub(own_bytes));
+                    exceeds(own_count, count, share, "watches in this connection's share")
+                        .or_else(|| exceeds(own_bytes, bytes, share_bytes, "bytes in this connection's share of the watches"))
                 })
             })
     }
@@ -314,6 +317,9 @@ impl<'a> ReadContext<'a> {
             out.extend_from_slice(&self.listed.names);
         } else {
             self.add_work(stat.num_children as u64 * cost::NAME);
+            if self.work_max == u64::MAX {
+                self.check_names_size(node)?;
+            }
             jute::write_i32(out, stat.num_children);
             let bytes_max = self.work_max.saturating_sub(self.work(0)).min(self.bounds.list_bytes_max() as u64) as usize;
             node.encode_children(out, mark + bytes_max);
@@ -329,6 +335,13 @@ impl<'a> ReadContext<'a> {
             self.watches.add(path, self.conn, WatchKind::Child);
         }
         Ok(())
+    }
+
+    /// Rejects a list of long names that exceeds the limit, before it is built.
+    #[cold]
+    fn check_names_size(&self, node: NodeRef<'_>) -> ReadResult {
+        let may_exceed = node.weight_below() > node.descendants() as usize && cost::path_bytes_below(node) > self.bounds.list_bytes_max();
+        if may_exceed { self.check_size(node.children().map(|name| 4 + name.len()).sum()) } else { Ok(()) }
     }
 
     fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> ReadResult {

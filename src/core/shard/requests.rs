@@ -115,6 +115,10 @@ impl Shard {
                     (conn.rated, conn.next_price) = (false, 0);
                     conn.figures.received += 1;
                 }
+                InputFrame::Partial if bytes.len() - used > STAGED_BYTES_MIN => {
+                    self.pace_large_frame(conn, &bytes[used..]);
+                    break;
+                }
                 InputFrame::Partial => break,
                 InputFrame::FourLetter(command, argument) => {
                     conn.phase = ConnPhase::FourLetter;
@@ -256,6 +260,9 @@ impl Shard {
             return Err(WaitReason::Iteration);
         }
         if body.len() > STAGED_BYTES_MIN {
+            if !self.admit_large_write(conn, xid, op, body)? {
+                return Ok(());
+            }
             self.stage_large_write(conn, body)?;
         }
         // Check the cost from the previous attempt first, to avoid decoding a waiting request repeatedly.

@@ -4,6 +4,7 @@ use crate::cost;
 use crate::keeper::KeeperProfile;
 use crate::shard::audit::DeniedReads;
 use crate::shard::reads::{AfterRead, ReadContext, ReadResult, TOO_LONG, WatchLimit, watches_requested};
+use crate::tree::NodeRef;
 use crate::watch::WatchKind;
 use falconer_wire::code::Code;
 use falconer_wire::jute::{self, JuteReader};
@@ -11,7 +12,6 @@ use falconer_wire::limits::MULTI_READ_WATCHES_MAX;
 use falconer_wire::request::keeper::{LIST_RECURSIVE, ListRecursive, ReadOp};
 use falconer_wire::request::opcode;
 use falconer_wire::response;
-use std::collections::VecDeque;
 
 impl ReadContext<'_> {
     pub(in crate::shard) fn serve_list_recursive(
@@ -84,28 +84,49 @@ impl ReadContext<'_> {
 
     /// Appends the paths below a node. A descendant that the client may not read is left out with its subtree.
     pub(in crate::shard) fn list_recursive(&self, list: &ListRecursive<'_>, out: &mut Vec<u8>) -> ReadResult {
-        let (mut parents, mark, mut count) = (VecDeque::from([self.readable(&list.path)?]), out.len(), 0);
-        jute::write_i32(out, 0);
-        'listing: while let Some(parent) = parents.pop_front() {
-            let mut path = format!("{}/", parent.path().trim_end_matches('/'));
-            let name_at = path.len();
-            for child in parent.child_nodes() {
-                if count == list.paths_max {
-                    break 'listing;
-                }
-                self.visit_children(1 + (name_at + child.name().len()) as u64 / 1024)?;
+        let top = self.readable(&list.path)?;
+        // Every path repeats its ancestors' names, so a small tree can make a list that is too large to build.
+        let (mut listed, mut bytes, mut next) = (Vec::new(), 4, 0);
+        let mut parent = Some((top, list.path.trim_end_matches('/').len()));
+        while let Some((node, path_bytes)) = parent.filter(|_| listed.len() < list.paths_max as usize) {
+            for child in node.child_nodes() {
+                let path_bytes = path_bytes + 1 + child.name().len();
+                self.visit_children(1 + path_bytes as u64 / 1024)?;
                 if self.may_read(child) {
-                    path.replace_range(name_at.., child.name());
-                    jute::write_string(out, &path);
-                    count += 1;
-                    parents.extend(Some(child).filter(|child| child.num_children() > 0));
+                    bytes += 4 + path_bytes;
+                    listed.push(ListedNode { node: child, parent: next, path_bytes });
                 }
-                self.check_size(out.len() - mark)?;
+                self.check_size(bytes)?;
+                if listed.len() == list.paths_max as usize {
+                    break;
+                }
             }
+            parent = listed.get(next).map(|listed| (listed.node, listed.path_bytes));
+            next += 1;
         }
-        out[mark..mark + 4].copy_from_slice(&count.to_be_bytes());
+        out.reserve(bytes);
+        jute::write_i32(out, listed.len() as i32);
+        let mut starts = Vec::with_capacity(listed.len());
+        for ListedNode { node, parent, path_bytes } in listed {
+            jute::write_i32(out, path_bytes as i32);
+            starts.push(out.len());
+            match parent.checked_sub(1) {
+                Some(parent) => out.extend_from_within(starts[parent]..starts[parent] + path_bytes - 1 - node.name().len()),
+                None => out.extend_from_slice(list.path.trim_end_matches('/').as_bytes()),
+            }
+            out.push(b'/');
+            out.extend_from_slice(node.name().as_bytes());
+        }
         Ok(())
     }
+}
+
+/// A node in a recursive list.
+struct ListedNode<'a> {
+    node: NodeRef<'a>,
+    /// The parent's place in the list, counting from 1. The node that the request names is 0.
+    parent: usize,
+    path_bytes: usize,
 }
 
 /// Returns the number of watches that the operation asks for, and their size.
