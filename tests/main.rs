@@ -1,5 +1,6 @@
 //! The integration tests. They form one binary, because each further one would link the whole server again.
 
+mod amplification;
 mod cli;
 mod compatibility;
 mod config;

@@ -1,0 +1,87 @@
+"""No HTTP route or four-letter command takes much more memory or CPU time than its request and response. Both lists come from the code.
+
+tests/amplification has the same check for the client protocol.
+"""
+
+import itertools
+import re
+import socket
+import urllib.parse
+from pathlib import Path
+
+import pytest
+import servers
+import wire
+from admin_client import request, token, wait_until_ready, with_admin_port
+from test_change_feed import SETTINGS, connect
+
+pytestmark = pytest.mark.falconer_only("the bounds are Falconer's")
+
+SOURCE = servers.ROOT / "src"
+LARGE = {"name": 20_000, "depth": 200, "children": 2000, "value": 20_000, "acl": 900, "identity": 60_000}
+# Resident memory also moves with the allocator's segments and with buffers that are touched for the first time.
+SLACK_BYTES, FACTOR = 24 << 20, 16
+SLACK_S, BYTE_S = 1, 1e-6
+
+
+def routes():
+    table = (SOURCE / "runtime/admin_server/http/routes.rs").read_text()
+    found = re.findall(r'route\((?:MethodFilter::)?([A-Z]+)\w*, "(/[^"{]+)"', table)
+    names = re.findall(r'&\["(\w+)"', (SOURCE / "runtime/admin/commands.rs").read_text())
+    assert len(found) > 25 and len(names) > 20
+    return sorted([*found, *[("GET", f"/commands/{name}") for name in names]], key=lambda route: route[0] == "DELETE")
+
+
+def words():
+    found = re.findall(r'b"(\w{4})"', (SOURCE / "config/fourletter.rs").read_text())
+    assert len(found) > 25
+    return sorted(set(found))
+
+
+def usage(server):
+    """Returns the peak resident memory since the last call, and the CPU time."""
+    proc = Path(f"/proc/{server.pid}")
+    peak = int(re.search(r"VmHWM:\s*(\d+)", (proc / "status").read_text())[1]) * 1024
+    (proc / "clear_refs").write_text("5")
+    return peak, sum(int((task / "schedstat").read_text().split()[0]) for task in (proc / "task").iterdir()) / 1e9
+
+
+def four_letters(server, command):
+    with socket.create_connection(("127.0.0.1", server.port), timeout=30) as sock:
+        sock.sendall(command)
+        return sock.makefile("rb").read()
+
+
+@pytest.mark.time_limit(300)
+@pytest.mark.parametrize("large", itertools.combinations(LARGE, 2), ids="-".join)
+def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
+    size = {dimension: count if dimension in large else 1 for dimension, count in LARGE.items()}
+    features = {"audit.enable": "true", "audit.file": tmp_path / "audit.log", "watch.replay": "true"}
+    server = wait_until_ready(make_server(with_admin_port(SETTINGS) | features).start())
+    client, parent = connect(server.port), ""
+    client.auth("digest", b"u" * size["identity"] + b":x")
+    for name in ["n"] * (size["depth"] - 1) + ["n" * size["name"]]:
+        parent = client.create(f"{parent}/{name}")
+    acl = [(31, "digest", f"{number}:x") for number in range(1, size["acl"])] + wire.OPEN
+    for number in range(size["children"]):
+        client.create(f"{parent}/{number}", bytes(size["value"]), flags=wire.EPHEMERAL, acl=acl)
+        client.exists(f"{parent}/{number}", watch=True)
+    findings = []
+
+    def check(case, sent_bytes, run, *arguments):
+        usage(server)
+        before, before_s = usage(server)
+        response = run(server, *arguments)
+        peak, after_s = usage(server)
+        total = sent_bytes + len(getattr(response, "body", response))
+        if peak - before > SLACK_BYTES + FACTOR * total or after_s - before_s > SLACK_S + BYTE_S * total:
+            findings.append(f"{case}: {peak - before} bytes and {after_s - before_s:.2f} s for {total} bytes")
+
+    for word in words():
+        argument = {"stmk": bytes(8), "wnod": len(parent).to_bytes(2) + parent.encode()}.get(word, b"")
+        check(word, len(argument), four_letters, word.encode() + argument)
+    for (method, route), path in itertools.product(routes(), ["/", parent]):
+        query = urllib.parse.urlencode({"path": path, "text": "1", "limit": 1000, "from": "snapshot"})
+        body = None if method == "GET" else bytes(size["value"])
+        check(f"{method} {route}", len(query) + len(body or b""), request, method, f"{route}?{query}", token(server), body)
+    assert findings == []
