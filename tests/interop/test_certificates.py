@@ -194,7 +194,8 @@ CONSTRAINTS = servers.ROOT / "tests" / "tls" / "constraints"
 CHAINS = {
     (True, True): "name-inside address-inside not-a-host outside-with-host outside-of-anchor server-only-issuer six-intermediates large",
     (False, False): "name-outside address-outside outside-with-address server-only-leaf false-intermediates false-and-large",
-    (True, False): "directory-name policy-constraints seven-intermediates",
+    (True, False): "directory-name policy-constraints seven-intermediates host-outside-of-anchor",
+    (False, True): "mail-outside",
 }
 
 

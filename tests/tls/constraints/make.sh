@@ -19,6 +19,7 @@ policy = any
 [any]
 organizationName = optional
 commonName = optional
+emailAddress = optional
 END
 ca='basicConstraints = critical, CA:TRUE'
 leaf='basicConstraints = CA:FALSE'
@@ -54,6 +55,9 @@ client not-a-host "/CN=Alice Smith" hosts "$leaf"
 client outside-with-host /CN=a.example.org hosts 'subjectAltName = DNS:a.example.com'
 client outside-with-address /CN=a.example.org hosts 'subjectAltName = IP:10.1.2.3'
 client outside-of-anchor /CN=a.example.org constrained-root "$leaf"
+client host-outside-of-anchor /CN=alice constrained-root 'subjectAltName = DNS:a.example.org'
+issue mail /CN=mail root "$ca"$'\nnameConstraints = critical, permitted;email:example.com'
+client mail-outside /CN=alice/emailAddress=alice@example.org mail "$leaf"
 
 issue for-servers /CN=for-servers root "$ca"$'\nextendedKeyUsage = serverAuth'
 client server-only-issuer /CN=alice for-servers 'extendedKeyUsage = clientAuth'
