@@ -4,6 +4,7 @@ tests/amplification has the same check for the client protocol.
 """
 
 import itertools
+import os
 import re
 import socket
 import urllib.parse
@@ -43,7 +44,8 @@ def usage(server):
     proc = Path(f"/proc/{server.pid}")
     peak = int(re.search(r"VmHWM:\s*(\d+)", (proc / "status").read_text())[1]) * 1024
     (proc / "clear_refs").write_text("5")
-    return peak, sum(int((task / "schedstat").read_text().split()[0]) for task in (proc / "task").iterdir()) / 1e9
+    user_and_system = (proc / "stat").read_text().rpartition(")")[2].split()[11:13]
+    return peak, sum(map(int, user_and_system)) / os.sysconf("SC_CLK_TCK")
 
 
 def four_letters(server, command):
@@ -53,7 +55,7 @@ def four_letters(server, command):
 
 
 @pytest.mark.time_limit(300)
-@pytest.mark.parametrize("large", itertools.combinations(LARGE, 2), ids="-".join)
+@pytest.mark.parametrize("large", list(itertools.combinations(LARGE, 2)), ids="-".join)
 def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
     size = {dimension: count if dimension in large else 1 for dimension, count in LARGE.items()}
     features = {"audit.enable": "true", "audit.file": tmp_path / "audit.log", "watch.replay": "true"}
@@ -64,7 +66,7 @@ def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
         parent = client.create(f"{parent}/{name}")
     acl = [(31, "digest", f"{number}:x") for number in range(1, size["acl"])] + wire.OPEN
     for number in range(size["children"]):
-        client.create(f"{parent}/{number}", bytes(size["value"]), flags=wire.EPHEMERAL, acl=acl)
+        client.create(f"{parent}/{number}", bytes(size["value"]), flags=wire.EPHEMERAL * (number % 2), acl=acl)
         client.exists(f"{parent}/{number}", watch=True)
     findings = []
 
@@ -84,4 +86,4 @@ def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
         query = urllib.parse.urlencode({"path": path, "text": "1", "limit": 1000, "from": "snapshot"})
         body = None if method == "GET" else bytes(size["value"])
         check(f"{method} {route}", len(query) + len(body or b""), request, method, f"{route}?{query}", token(server), body)
-    assert findings == []
+    assert not findings, "\n".join(findings)
