@@ -279,8 +279,13 @@ impl RunningServer {
             let milestones = sender.clone();
             files.watch(move || milestones.send(LifecycleEvent::Reload).is_ok())?;
         }
-        let (mut cores, budgets) =
-            (Vec::new(), Arc::new(SharedBudgets::with_memory(server.plan.tree_and_large_bytes(placements.cores().len()))));
+        let (mut cores, budgets) = (
+            Vec::new(),
+            Arc::new(SharedBudgets::with_memory(
+                server.plan.tree_and_large_bytes(placements.cores().len()),
+                crate::os::memory::anonymous_bytes,
+            )),
+        );
         for (core, (((commits, submits), responses), first_view)) in
             readers.into_iter().zip(submit_ends).zip(response_ends).zip(first_views).enumerate()
         {

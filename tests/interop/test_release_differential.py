@@ -47,7 +47,7 @@ FEEDS = ["feed_from_zero", "feed_one_back", "feed_from_saved", "feed_snapshot", 
 
 
 def sequence(seed):
-    """Returns the steps before and after the upgrade. An odd seed starts no feed before it, so the release has recorded nothing."""
+    """Returns the steps before and after the upgrade. An odd seed starts no feed before it, so nothing has been recorded."""
     rng = random.Random(seed)
     sized = [(name, size) for name, sizes in SIZES.items() for size in sizes]
     rng.shuffle(sized)
@@ -95,7 +95,7 @@ class Run:
     def restart(self, how):
         getattr(self.server, how)()
         self.start(self.binary)
-        return sorted(self.client.children("/app"))
+        return sorted(self.client.children("/app")[0])
 
     def create_all(self, paths, acl=wire.OPEN):
         for first in range(0, len(paths), 10_000):
@@ -113,7 +113,7 @@ class Run:
     def write_children(self, count):
         parent = self.client.create(f"/app/parent-{self.count}")
         self.create_all([f"{parent}/{number}" for number in range(count)])
-        return sorted(self.client.children(parent))
+        return sorted(self.client.children(parent)[0])
 
     def overwrite(self, count):
         return [self.client.set_data("/bulk/large", bytes(MB)).version for _ in range(count)]
@@ -185,11 +185,12 @@ class Run:
         return content(consumer.reach().nodes)
 
 
-def results_of(make_server, halves, binaries):
-    server = make_server(SETTINGS | {"jute.maxbuffer": 8 * MB, "audit.enable": "true"})
+def results_of(make_server, seed, binaries):
+    retention = {} if seed % 2 else {"feed.retention_s": 86_400}
+    server = make_server(SETTINGS | retention | {"jute.maxbuffer": 8 * MB, "audit.enable": "true"})
     server.settings["audit.file"] = server.home / "audit.log"
     run, results = Run(server), []
-    for steps, binary in zip(halves, binaries, strict=True):
+    for steps, binary in zip(sequence(seed), binaries, strict=True):
         run.start(binary)
         results += run.run(steps)
         server.terminate()
@@ -202,11 +203,11 @@ def results_of(make_server, halves, binaries):
 @pytest.mark.parametrize("release", RELEASES)
 def test_what_succeeded_on_a_release_succeeds_with_the_same_result(make_server, release, seed):
     halves, old, new = sequence(seed), RELEASES[release], servers.BINARY
-    steps, expected = [*halves[0], *halves[1]], results_of(make_server, halves, [old, old])
+    steps, expected = [*halves[0], *halves[1]], results_of(make_server, seed, [old, old])
     assert sum(succeeded for succeeded, _ in expected) > len(steps) // 2
     corrected = {name for name, (last, _) in CORRECTED.items() if release <= last}
     for binaries in ([old, new], [new, new]):
-        compared = zip(steps, expected, results_of(make_server, halves, binaries), strict=True)
+        compared = zip(steps, expected, results_of(make_server, seed, binaries), strict=True)
         assert [(step, was, now) for step, was, now in compared if was[0] and now != was and not (step[0] in corrected and now[0])] == []
 
 

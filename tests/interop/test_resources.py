@@ -263,7 +263,7 @@ def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, fee
         client.send(wire.SET_DATA, wire.set_data_record("/0", value))
     for number in range(1, 8):
         client.send(wire.CREATE, wire.create_record(f"/{number}", value))
-    codes, created = [client.receive_reply().err for _ in range(11)], 2 if feed == "true" else 4
+    codes, created = [client.receive_reply().err for _ in range(11)], 1 if feed == "true" else 2
     assert codes == [wire.OK] * (4 + created) + [-1] * (7 - created) and "add memory or delete nodes" in server.log()
     readers = [wire.open_session(server.port, timeout_ms=600_000) for _ in range(4)]
     for reader in readers:

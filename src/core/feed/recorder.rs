@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Previous values beyond this size per transaction are not recorded, so that deleting a subtree does not copy it. One always is.
 const PREVIOUS_BYTES_MAX: usize = 4 << 20;
+/// A previous value may be this many times as large as the budget for all of them, which is a small part of the memory.
+const LAST_COPY_FACTOR: usize = 4;
 /// Searching this many changes for a path is cheaper than indexing it.
 const SCANNED_CHANGES_MAX: usize = 8;
 
@@ -84,7 +86,8 @@ pub(crate) struct ChangeRecorder {
     /// The batch's ACLs by address. The batch holds them, so no address is reused.
     acl_indexes: BTreeMap<usize, AclIndex>,
     saved: SavedNodes,
-    copy_bytes_left: usize,
+    copied_bytes: usize,
+    copy_bytes_max: usize,
     /// The path and mzxid of the large nodes whose data a setACL has copied.
     copied_versions: BTreeSet<(Box<str>, i64)>,
 }
@@ -96,7 +99,8 @@ impl ChangeRecorder {
             batch: ChangeBatch::with_capacity(batch, tree.applied()),
             acl_indexes: BTreeMap::new(),
             saved: SavedNodes::default(),
-            copy_bytes_left: copy_bytes_max,
+            copied_bytes: 0,
+            copy_bytes_max,
             copied_versions: BTreeSet::new(),
         }
     }
@@ -143,12 +147,12 @@ impl ChangeRecorder {
         self.batch.push(txn, kind, &change.path, written_by(txn, write, &applied.results[0]), acls);
     }
 
-    /// Charges a copy to the budget. The last one may exceed it, so that a node of any size can be recorded.
+    /// Charges a copy to the budget. The last one may exceed it, by up to [`LAST_COPY_FACTOR`] times the budget.
     #[inline]
     fn may_copy(&mut self, data: &[u8]) -> bool {
-        let left = self.copy_bytes_left;
-        self.copy_bytes_left = left.saturating_sub(data.len());
-        left > 0 || data.is_empty()
+        let fits = self.copied_bytes < self.copy_bytes_max && data.len() / LAST_COPY_FACTOR <= self.copy_bytes_max;
+        self.copied_bytes += if fits { data.len() } else { 0 };
+        fits || data.is_empty()
     }
 
     #[inline]

@@ -19,15 +19,22 @@ pub struct SharedBudgets {
     queued: SharedUsage,
     watches: SharedUsage,
     sessions: Mutex<SessionAddresses>,
-    /// The memory for the tree and for large requests and responses together, and what large writes have reserved of it.
-    memory_bytes: Option<u64>,
+    memory: Option<ServerMemory>,
+    /// What large writes have reserved of that memory.
     reserved_bytes: AtomicU64,
 }
 
+struct ServerMemory {
+    /// For the tree and for large requests and responses together.
+    bytes: u64,
+    resident_bytes: fn() -> u64,
+}
+
 impl SharedBudgets {
-    /// Creates budgets under which large requests and responses get only what the tree leaves of `memory_bytes`.
-    pub fn with_memory(memory_bytes: u64) -> SharedBudgets {
-        SharedBudgets { memory_bytes: Some(memory_bytes), ..SharedBudgets::default() }
+    /// Creates budgets under which large requests and responses get only what the tree leaves of `bytes`. `resident_bytes` measures the
+    /// process, and is called only for large writes.
+    pub fn with_memory(bytes: u64, resident_bytes: fn() -> u64) -> SharedBudgets {
+        SharedBudgets { memory: Some(ServerMemory { bytes, resident_bytes }), ..SharedBudgets::default() }
     }
 
     pub(super) fn sessions(&self) -> MutexGuard<'_, SessionAddresses> {
@@ -104,7 +111,12 @@ impl ShardBudgets {
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
-        self.shared.memory_bytes.unwrap_or(u64::MAX)
+        self.shared.memory.as_ref().map_or(u64::MAX, |memory| memory.bytes)
+    }
+
+    /// Returns whether the process can grow by `bytes` now.
+    pub(super) fn has_free(&self, bytes: u64) -> bool {
+        self.shared.memory.as_ref().is_none_or(|memory| (memory.resident_bytes)() + bytes <= memory.bytes)
     }
 
     /// Returns the requests and responses that the other shards hold.

@@ -13,10 +13,12 @@ use falconer_wire::limits::OUTPUT_BYTES_MAX;
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 
-/// The peak memory of a write in halves of its size: two copies exist at a time, and the allocator wastes some. The change feed adds the
-/// new and the previous value, and still has the record of the last write.
-const HALVES: u64 = 5;
-const RECORDED_HALVES: u64 = 9;
+/// The peak memory of a write as a multiple of its size. Two copies exist at a time, and a snapshot that it triggers makes two more.
+const COPIES: u64 = 4;
+/// The change feed adds one.
+const RECORDED_COPIES: u64 = 5;
+/// How long a write waits for the process to free memory that no budget counts, such as a running snapshot's.
+const RESIDENT_WAIT_MS: u64 = 10_000;
 /// Time after the response in which the last copies and the node's old version are freed.
 const RELEASE_DELAY_MS: u64 = 200;
 const RETRY_MS: u64 = 10;
@@ -29,6 +31,8 @@ struct Reservation {
     bytes: u64,
     /// The last time at which the write was known to be in progress.
     used_ms: u64,
+    /// Set until the process has had the memory free.
+    waits_until_ms: Option<u64>,
 }
 
 impl Reservation {
@@ -41,6 +45,14 @@ impl Reservation {
 /// The reservations of one shard's connections.
 #[derive(Default)]
 pub(super) struct LargeWrites(Vec<Reservation>);
+
+impl LargeWrites {
+    /// Lets the reservation of a write that will not be submitted expire, so that the connection's next write is not taken for it.
+    fn abandon(&mut self, conn: &ClientConn) {
+        let unused = self.0.iter_mut().filter(|held| held.conn == conn.id && held.sequence == conn.next_sequence);
+        unused.for_each(|held| held.sequence = Origin::NO_REQUEST);
+    }
+}
 
 impl Shard {
     /// Returns the memory that the tree leaves for large requests and responses.
@@ -58,9 +70,8 @@ impl Shard {
     #[cold]
     pub(super) fn pace_large_frame(&mut self, conn: &mut ClientConn, partial: &[u8]) {
         let frame_bytes = partial.first_chunk().map_or(0, |len| u32::from_be_bytes(*len).into());
-        // A malformed write was never submitted, and this frame must not be taken for it.
-        let is_unused = |held: &&mut Reservation| held.conn == conn.id && held.sequence == conn.next_sequence;
-        self.large_writes.0.iter_mut().filter(is_unused).for_each(|held| held.sequence = Origin::NO_REQUEST);
+        // The previous frame may have been a malformed write.
+        self.large_writes.abandon(conn);
         let reserved_bytes = self.budgets.reserved_bytes();
         if reserved_bytes > 0 && reserved_bytes + frame_bytes > self.unbuffered_bytes() {
             self.scheduler.wait(conn, WaitReason::Until(self.now_ms + RETRY_MS));
@@ -70,22 +81,34 @@ impl Shard {
     /// Reserves the memory for the connection's next write. Returns false if it has rejected the write instead.
     #[cold]
     pub(super) fn admit_large_write(&mut self, conn: &mut ClientConn, xid: i32, op: i32, body: &[u8]) -> Result<bool, WaitReason> {
-        let (sequence, spare_bytes) = (conn.next_sequence, self.unbuffered_bytes());
-        if self.large_writes.0.iter().any(|held| held.conn == conn.id && held.sequence == sequence) {
-            return Ok(true);
-        }
-        let bytes = body.len() as u64 * if self.history.hub().is_recording() { RECORDED_HALVES } else { HALVES } / 2;
-        match self.budgets.reserve(bytes, spare_bytes) {
-            Ok(()) => {
-                self.large_writes.0.push(Reservation { conn: conn.id, sequence, bytes, used_ms: self.now_ms });
-                return Ok(true);
+        let (sequence, spare_bytes, retry) = (conn.next_sequence, self.unbuffered_bytes(), WaitReason::Until(self.now_ms + RETRY_MS));
+        let bytes = body.len() as u64 * if self.history.hub().is_recording() { RECORDED_COPIES } else { COPIES };
+        let is_own = |held: &Reservation| held.conn == conn.id && held.sequence == sequence;
+        if !self.large_writes.0.iter().any(is_own) {
+            match self.budgets.reserve(bytes, spare_bytes) {
+                Ok(()) => {
+                    let waits_until_ms = Some(self.now_ms + RESIDENT_WAIT_MS);
+                    self.large_writes.0.push(Reservation { conn: conn.id, sequence, bytes, used_ms: self.now_ms, waits_until_ms });
+                }
+                Err(0) => {}
+                Err(_) => return Err(retry),
             }
-            // The rejection must also follow the responses to earlier requests.
-            Err(reserved_bytes) if reserved_bytes > 0 || !conn.pending.is_empty() => return Err(WaitReason::Until(self.now_ms + RETRY_MS)),
-            Err(_) => {}
         }
-        let (needed, spare) = (bytes >> 20, spare_bytes >> 20);
-        let message = || format!("write rejected: it needs {needed} MiB of memory, but {spare} are free; add memory or delete nodes");
+        if let Some(held) = self.large_writes.0.iter_mut().find(|held| is_own(held)) {
+            // The request itself is resident already, and the rest is not needed at once.
+            held.waits_until_ms.take_if(|_| self.budgets.has_free(bytes / 2));
+            match held.waits_until_ms {
+                None => return Ok(true),
+                Some(until_ms) if self.now_ms < until_ms => return Err(retry),
+                Some(_) => {}
+            }
+        }
+        // The rejection must follow the responses to earlier requests.
+        if !conn.pending.is_empty() {
+            return Err(retry);
+        }
+        self.large_writes.abandon(conn);
+        let message = || format!("write rejected: it needs {} MiB of free memory; add memory or delete nodes", bytes >> 20);
         self.metrics.on_limit(ClientLimit::Frame, conn.peer, message);
         self.audit.on_rejected(conn, op, body, self.now_ms);
         response::reply(&mut conn.output, xid, self.applied, Code::SYSTEM_ERROR);
@@ -100,8 +123,9 @@ impl Shard {
             held.used_ms = *now_ms;
         }
         large_writes.0.extract_if(.., |held| *now_ms >= held.used_ms + RELEASE_DELAY_MS).for_each(|held| budgets.release(held.bytes));
-        // The limit on unread responses can be exceeded by one.
-        let queued_bytes_max = self.spare_bytes().saturating_sub(self.config.bounds.frame_bytes_max as u64).max(OUTPUT_BYTES_MAX as u64);
+        // Shards that respond at the same time exceed the limit by one response each.
+        let queued_bytes_max =
+            self.spare_bytes().saturating_sub(2 * self.config.bounds.frame_bytes_max as u64).max(OUTPUT_BYTES_MAX as u64);
         if self.budgets.queued.cap(queued_bytes_max) {
             self.apply_budgets();
         }

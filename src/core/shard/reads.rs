@@ -15,7 +15,7 @@ use crate::tree::{AclId, NodeRef, TreeView, path};
 use crate::watch::{WatchKind, WatcherType, Watches, watch_bytes};
 use falconer_wire::code::Code;
 use falconer_wire::jute;
-use falconer_wire::limits::SMALL_SHARE;
+use falconer_wire::limits::{OUTPUT_BYTES_MAX, SMALL_SHARE};
 use falconer_wire::record::{Acl, Stat, event, xid as xids};
 use falconer_wire::request::keeper::{LIST_RECURSIVE, ReadOp};
 use falconer_wire::request::{Request, RequestDecodeError, WatchList, opcode};
@@ -288,6 +288,10 @@ impl<'a> ReadContext<'a> {
             }
             found => found.map(|node| self.visible_data(path, node))?,
         };
+        // Otherwise the Stat would make the buffer double, and copy the data again.
+        if let Some(large) = data.filter(|data| data.len() > OUTPUT_BYTES_MAX) {
+            out.reserve(large.len() + SMALL_SHARE as usize);
+        }
         jute::write_buffer(out, data);
         stat.encode(out);
         if watch {
