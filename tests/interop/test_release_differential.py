@@ -12,7 +12,20 @@ import subprocess
 import pytest
 import servers
 import wire
-from test_change_feed import ANN, FEED_STOP, FEED_XID, POSITION, SETTINGS, SNAPSHOT, ZXID, Consumer, FeedEndedError, connect, feed_record, last_zxid
+from test_change_feed import (
+    ANN,
+    FEED_STOP,
+    FEED_XID,
+    POSITION,
+    SETTINGS,
+    SNAPSHOT,
+    ZXID,
+    Consumer,
+    FeedEndedError,
+    connect,
+    feed_record,
+    last_zxid,
+)
 
 RELEASES = dict(entry.split("=") for entry in os.environ.get("FALCONER_RELEASES", "").split())
 pytestmark = [pytest.mark.may_skip("belongs to .ci/long"), pytest.mark.falconer_only("compares releases of Falconer")]

@@ -1,7 +1,7 @@
 //! Keeps the change files, and serves the changes that are no longer in memory from them.
 //!
-//! One background thread writes, another reads and a third rebuilds. A read costs in proportion to the changes after its position, and a slow reader holds
-//! nothing. If the files cannot serve a position, the reader gets a final error; unlike those of replication, no error stops the server.
+//! One background thread writes, another reads and a third rebuilds. A read costs in proportion to the changes after its position, and a
+//! slow reader holds nothing. If a position cannot be served, the reader gets a final error; no error stops the server.
 
 use super::backfill::{Backfill, BackfillHost};
 use super::files::{ChangeFileLimits, ChangeFiles};

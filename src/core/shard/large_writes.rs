@@ -37,7 +37,10 @@ struct Reservation {
 
 impl Reservation {
     fn is_used_by(&self, conn: &ClientConn) -> bool {
-        let is_own = |request: &QueuedRequest| matches!(request, QueuedRequest::Submitted(write) if write.sequence & Origin::REQUEST_NUMBERS == self.sequence);
+        let is_own = |request: &QueuedRequest| match request {
+            QueuedRequest::Submitted(write) => write.sequence & Origin::REQUEST_NUMBERS == self.sequence,
+            QueuedRequest::Held { .. } => false,
+        };
         conn.waits && conn.next_sequence == self.sequence || conn.pending.iter().any(is_own)
     }
 }
@@ -123,10 +126,8 @@ impl Shard {
             held.used_ms = *now_ms;
         }
         large_writes.0.extract_if(.., |held| *now_ms >= held.used_ms + RELEASE_DELAY_MS).for_each(|held| budgets.release(held.bytes));
-        // Shards that respond at the same time exceed the limit by one response each.
-        let queued_bytes_max =
-            self.spare_bytes().saturating_sub(2 * self.config.bounds.frame_bytes_max as u64).max(OUTPUT_BYTES_MAX as u64);
-        if self.budgets.queued.cap(queued_bytes_max) {
+        // The other half is for the responses that exceed the limit, and for requests.
+        if self.budgets.queued.cap((self.spare_bytes() / 2).max(OUTPUT_BYTES_MAX as u64)) {
             self.apply_budgets();
         }
     }
