@@ -39,6 +39,9 @@ pub struct StatusCommand {
     /// Only check whether a server can be stopped now without losing the quorum, and exit with 1 if not. Default: the one in --server.
     #[arg(long, value_name = "ID", num_args = 0..=1, conflicts_with = "json")]
     can_stop: Option<Option<u16>>,
+    /// Only check whether the servers in --server are ready, and exit with 1 if not.
+    #[arg(long, conflicts_with_all = ["json", "can_stop"])]
+    ready: bool,
     /// How long to wait for each server, such as 2s. Default: 450ms, plus a few round trips.
     #[arg(long, value_name = "DURATION", value_parser = crate::duration::parse_duration)]
     timeout: Option<Duration>,
@@ -58,6 +61,9 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     let options = SurveyOptions { patience: arguments.timeout.unwrap_or(STATUS_TIMEOUT).min(TIMEOUT_MAX), tls };
     if let Some(id) = arguments.can_stop {
         return can_stop(id, &addresses, &options);
+    }
+    if arguments.ready {
+        return ready(&addresses, &options);
     }
     let found = survey(&addresses, &options);
     let wrong = findings(&found.servers, &found.listed);
@@ -90,6 +96,21 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
         Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),
         Err(why) => print(format!("{}\n", Escaped(why)), Exit::Failed),
     }
+}
+
+fn ready(addresses: &[String], options: &SurveyOptions) -> Exit {
+    let (mut text, mut exit) = (String::new(), Exit::Clean);
+    for address in addresses {
+        let problem = match survey::status(address, options) {
+            Ok(status) if status.serving && status.mode != "read-only" => None,
+            Ok(status) if status.obstacle.is_empty() => Some("not ready".into()),
+            Ok(status) => Some(format!("not ready: {}", status.obstacle)),
+            Err(error) => Some(format!("not responding: {}", survey::describe_error(&error))),
+        };
+        exit = if problem.is_some() { Exit::Failed } else { exit };
+        writeln!(text, "{address} is {}.", Escaped(problem.as_deref().unwrap_or("ready"))).expect("a string");
+    }
+    print(text, exit)
 }
 
 /// Names an ensemble, its address and its current content, for a prompt.

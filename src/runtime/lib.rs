@@ -39,6 +39,7 @@ mod repair;
 #[doc(hidden)]
 pub mod resources;
 pub mod ring;
+mod service_manager;
 mod start;
 pub mod survey;
 mod thread_load;

@@ -1,5 +1,6 @@
 """A server is ready when it serves clients and counts for the quorum. Every signal says so, and `status` gives the cause if it is not."""
 
+import itertools
 import shutil
 import signal
 import socket
@@ -74,18 +75,23 @@ def test_a_rolling_restart_that_trusts_the_stop_check_keeps_the_quorum(site):
         until("all are back", lambda: get(site.servers[1], "/can-stop")[0] == 200)
 
 
-def test_systemd_is_notified_only_when_the_server_is_ready(site):
+def test_systemd_does_not_wait_for_a_quorum(site):
     name = f"falconer-test-{servers.free_port()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(f"\0{name}")
+        manager.settimeout(30)
         site.servers[1].prefix = ["env", f"NOTIFY_SOCKET=@{name}"]
         site.restart(1, 3)
-        site.says(1, "no response from: 2, 3")
-        with pytest.raises(BlockingIOError):
-            manager.recv(100, socket.MSG_DONTWAIT)
+        messages = iter(lambda: manager.recv(1000).decode(), None)
+        before = list(itertools.takewhile(lambda message: message != "READY=1", messages))
+        assert before[-1].startswith("STATUS=Not ready: no leader")
+        check = falconer(site.servers[1], "status", "--ready")
+        assert check.returncode == 1 and "is not ready" in check.stdout
         site.roll((2, 3), 3)
-        manager.settimeout(20)
-        assert manager.recv(100) == b"READY=1"
+        assert "STATUS=Ready" in messages
+        assert falconer(site.servers[1], "status", "--ready").returncode == 0
+        site.kill(2, 3)
+        assert any(message.startswith("STATUS=Not ready") for message in messages)
 
 
 def advice(site, number):

@@ -5,9 +5,15 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+
+pub(crate) fn has_listener() -> bool {
+    std::env::var_os(SOCKET_VARIABLE).is_some()
+}
+
 /// Sends an sd_notify(3) state, such as `READY=1`.
 pub(crate) fn notify(state: &str) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let Some(socket) = std::env::var_os(SOCKET_VARIABLE) else { return };
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(&socket),
