@@ -88,6 +88,16 @@ def test_invalid_values(values, message):
         render(values)
 
 
+def test_the_disruption_budget_keeps_the_quorum():
+    budgets = [render({"replicas": replicas})["PodDisruptionBudget", "falconer"]["spec"]["maxUnavailable"] for replicas in (1, 2, 3, 5)]
+    assert budgets == [1, 0, 1, 1]
+
+
+def test_the_server_plans_its_own_threads():
+    [container] = render({})["StatefulSet", "falconer"]["spec"]["template"]["spec"]["containers"]
+    assert container["args"] == ["-Dthreads.cpus=$(CPUS)"]
+
+
 def test_values_as_other_charts_name_them():
     values = {"replicaCount": 1, "global": {"imageRegistry": "example.com"}, "image": {"digest": "sha256:1"}}
     off = {name: {"enabled": False} for name in ("persistence", "podSecurityContext", "livenessProbe")}

@@ -3,9 +3,9 @@
 use crate::table::aligned;
 use clap::Args;
 use falconer_core::log::superblock::{self, Superblock};
+use falconer_runtime::ThreadPlacement;
 use falconer_runtime::config::{self, Config, ConfigError, ConfigSources, FullConfig, LoadOptions, LoadedConfig, Password, SettingFlag};
 use falconer_runtime::os::files::ReadOnlyDisk;
-use falconer_runtime::{Machine, ThreadPlacement};
 use std::path::{Path, PathBuf};
 
 /// Arguments of `falconer serve`.
@@ -70,7 +70,7 @@ impl Serve {
             Err(error) => as_member().ok().filter(|full| full.config.ensemble.is_some() && is_data_of_member(&full.config)).ok_or(error)?,
         };
         check_for_keeper_data(&loaded.config)?;
-        let placement = ThreadPlacement::plan(&Machine::detect(), &loaded.config);
+        let placement = ThreadPlacement::plan(&loaded.extra.machine(), &loaded.config);
         loaded.warnings.extend(placement.check(self.settings.strict).map_err(ConfigError::Relation)?);
         Ok(loaded)
     }
@@ -78,7 +78,7 @@ impl Serve {
     /// Returns the output of `--check`: the settings as TOML, then the placement of the threads on this machine as comments.
     #[doc(hidden)]
     pub fn describe(FullConfig { config, extra, .. }: &FullConfig) -> String {
-        let machine = Machine::detect();
+        let machine = extra.machine();
         let placement = ThreadPlacement::plan(&machine, config);
         let lines =
             [format!("This machine: {machine}"), format!("Threads: {placement}")].into_iter().chain(aligned(&placement.table(&machine)));

@@ -3,6 +3,8 @@
 use crate::Config;
 use crate::keeper::KeeperFiles;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
+use falconer_host::machine::Machine;
+use falconer_wire::members::Member;
 
 /// The result of [`load_full`](super::load_full).
 #[derive(Clone, Debug)]
@@ -23,6 +25,8 @@ pub struct ExtraConfig {
     /// `data.snapshot_log_kb` is set and not 0. Only then does it limit the log of a large tree.
     pub has_log_limit: bool,
     pub is_feed_enabled: bool,
+    /// `threads.cpus`. 0: no limit.
+    pub cpus: usize,
     pub keeper: KeeperConfig,
 }
 
@@ -35,6 +39,8 @@ pub struct KeeperConfig {
     pub control_port: u16,
     pub ready_path: String,
     pub metrics_path: String,
+    /// The servers of `raft_configuration`, which a standalone server has nowhere else.
+    pub(crate) servers: Vec<Member>,
     /// Set if the configuration is in Keeper's format.
     pub files: Option<KeeperFiles>,
 }
@@ -42,8 +48,23 @@ pub struct KeeperConfig {
 impl Default for ExtraConfig {
     fn default() -> ExtraConfig {
         let (ready_path, metrics_path) = ("/ready".into(), "/metrics".into());
-        let keeper = KeeperConfig { enabled: false, availability_zone: None, control_port: 0, ready_path, metrics_path, files: None };
-        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, keeper }
+        let keeper = KeeperConfig {
+            enabled: false,
+            availability_zone: None,
+            control_port: 0,
+            ready_path,
+            metrics_path,
+            servers: Vec::new(),
+            files: None,
+        };
+        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, cpus: 0, keeper }
+    }
+}
+
+impl ExtraConfig {
+    /// Returns this machine, as far as the server may use it.
+    pub fn machine(&self) -> Machine {
+        Machine::detect().with_share(self.cpus)
     }
 }
 

@@ -39,6 +39,14 @@ impl ThreadPlacement {
     /// Places all threads of a server.
     #[doc(hidden)]
     pub fn plan(machine: &Machine, config: &Config) -> ThreadPlacement {
+        let (mut placement, mut automatic) = (ThreadPlacement::place(machine, config), config.clone());
+        (automatic.threads.shards, automatic.threads.pipeline) = (None, PipelinePlacement::Auto);
+        automatic.tuning.apply = PipelinePlacement::Auto;
+        placement.review_against(&ThreadPlacement::place(machine, &automatic), config);
+        placement
+    }
+
+    fn place(machine: &Machine, config: &Config) -> ThreadPlacement {
         let mut placement = match &config.threads.pinning {
             Pinning::None => ThreadPlacement::unpinned(machine, config, "threads.pinning is \"none\"".into()),
             Pinning::Cpus(cpus) => ThreadPlacement::listed(machine, config, cpus),
@@ -50,7 +58,11 @@ impl ThreadPlacement {
         let choices = [machine.numbers(|cpu| is_spare(cpu) && !cpu.is_isolated), machine.numbers(is_spare), machine.allowed()];
         placement.background = choices.into_iter().find(|cpus| !cpus.is_empty()).unwrap_or_default();
         let pipeline = placement.pipeline_cpu().and_then(|cpu| machine.cpu(cpu));
-        placement.tree_node = pipeline.map(|cpu| cpu.node).filter(|_| machine.count(|cpu| cpu.node) > 1);
+        if let Some(HardwareThread { node, has_memory: false, .. }) = pipeline {
+            let text = "which has no memory or is outside cpuset.mems. That slows writes: allow CPUs and memory of one node";
+            placement.problems.caution(format!("the pipeline runs on NUMA node {node}, {text}"));
+        }
+        placement.tree_node = pipeline.filter(|cpu| cpu.has_memory).map(|cpu| cpu.node).filter(|_| machine.count(|cpu| cpu.node) > 1);
         placement.review_serial_threads(machine, &serial);
         placement.review_isolation(machine);
         placement
@@ -166,6 +178,25 @@ impl ThreadPlacement {
             let cpus = format!("the pipeline on CPU {} and the apply stage on CPU {}", pipeline.number, apply.number);
             self.problems.caution(format!("{cpus} are not on one L3 cache and NUMA node, which slows writes: choose other CPUs"));
         }
+    }
+
+    /// Warns if the settings cost a machine the serial threads that it has in the `automatic` placement.
+    fn review_against(&mut self, automatic: &ThreadPlacement, config: &Config) {
+        let lost = match (self.dedicated(), self.apply.is_some()) {
+            _ if automatic.apply.is_none() => return,
+            (true, true) => return,
+            (true, false) => "the apply stage has no thread of its own",
+            (false, true) => "the pipeline has no thread of its own",
+            (false, false) => "the pipeline and the apply stage have no threads of their own",
+        };
+        let causes = [
+            ("threads.shards", config.threads.shards.is_some()),
+            ("threads.pipeline", config.threads.pipeline == PipelinePlacement::Shared),
+            ("tuning.apply", config.tuning.apply == PipelinePlacement::Shared),
+        ];
+        let causes: Vec<&str> = causes.into_iter().filter_map(|(key, is_set)| is_set.then_some(key)).collect();
+        let (causes, shards) = (causes.join(" and "), counted(automatic.shards, "shard"));
+        self.problems.caution(format!("{lost}, which lowers the write throughput: unset {causes} to run both beside {shards}"));
     }
 
     fn review_isolation(&mut self, machine: &Machine) {

@@ -118,6 +118,11 @@ pub static SETTINGS: &[Setting] = &[
         |c, n| c.threads.shards = if n == 0 { None } else { Some(n as usize) },
         |c| c.threads.shards.unwrap_or(0) as u64,
     ),
+    extra_setting(
+        "threads.cpus",
+        "Number of CPUs for which the server plans its threads, as it does under a CPU quota. Use it where the server has a share of a larger machine but no quota. 0: all available CPUs.",
+        SettingAccessor::Number { min: 0, max: 65535, set: |c, n| c.cpus = n as usize, get: |c| c.cpus as _ },
+    ),
     text_setting(
         "threads.pinning",
         "",

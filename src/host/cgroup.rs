@@ -16,6 +16,12 @@ pub fn cpuset() -> Option<Vec<usize>> {
     nearest_cpuset(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
 }
 
+/// Returns the NUMA nodes on which this process's cgroup lets it allocate memory.
+pub(crate) fn memory_nodes() -> Option<Vec<usize>> {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    read_values(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"), &MEMORY_NODES).find_map(|text| parse_cpu_list(&text))
+}
+
 /// A controller's name, and its files in versions 1 and 2.
 struct Controller {
     name: &'static str,
@@ -25,6 +31,7 @@ struct Controller {
 // Above memory.high the kernel throttles the process so hard that it is as good as dead.
 const MEMORY: Controller = Controller { name: "memory", files: [&["memory.limit_in_bytes"], &["memory.max", "memory.high"]] };
 const CPUSET: Controller = Controller { name: "cpuset", files: [&["cpuset.effective_cpus"], &["cpuset.cpus.effective"]] };
+const MEMORY_NODES: Controller = Controller { name: "cpuset", files: [&["cpuset.effective_mems"], &["cpuset.mems.effective"]] };
 
 fn lowest_limit(groups: &str, mounts: &str) -> Option<u64> {
     // Without a limit, version 2 reports "max" and version 1 a huge number.

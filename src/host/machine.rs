@@ -30,6 +30,8 @@ pub struct HardwareThread {
     pub cache: usize,
     pub node: usize,
     pub socket: usize,
+    /// Its node has memory that this process may use.
+    pub has_memory: bool,
     /// Device interrupts since boot.
     pub interrupts: u64,
     pub is_efficiency: bool,
@@ -49,13 +51,19 @@ pub struct Machine {
 impl Machine {
     pub fn detect() -> Machine {
         let allowed = process::allowed_cpus();
-        let mut cpus = read_cpus(Path::new("/sys/devices"), &allowed, cgroup::cpuset());
+        let mut cpus = read_cpus(Path::new("/sys/devices"), &allowed, cgroup::cpuset(), cgroup::memory_nodes());
         let interrupts = device_interrupts(&fs::read_to_string("/proc/interrupts").unwrap_or_default());
         cpus.iter_mut().for_each(|cpu| cpu.interrupts = interrupts.get(&cpu.number).copied().unwrap_or(0));
         // The result is also limited by the affinity, which a running server has narrowed.
         let affinity = process::background_cpus().len();
         let quota = std::thread::available_parallelism().ok().map(usize::from).filter(|quota| *quota < affinity);
         Machine { cpus, quota }
+    }
+
+    /// Limits the machine as a quota of `cpus` does. 0 is no limit.
+    pub fn with_share(self, cpus: usize) -> Machine {
+        let share = Some(cpus).filter(|cpus| (1..self.allowed().len()).contains(cpus));
+        Machine { quota: self.quota.into_iter().chain(share).min(), ..self }
     }
 
     pub fn cpu(&self, number: usize) -> Option<&HardwareThread> {
@@ -99,6 +107,7 @@ impl fmt::Display for Machine {
             ("allowed", self.allowed()),
             ("isolated", self.numbers(|cpu| cpu.is_isolated)),
             ("efficiency cores", self.numbers(|cpu| cpu.is_efficiency)),
+            ("without local memory", self.numbers(|cpu| !cpu.has_memory)),
             ("busy with interrupts", self.interrupted()),
         ];
         let mut subsets = subsets.iter().filter(|(_, cpus)| (1..self.cpus.len()).contains(&cpus.len()));
@@ -115,7 +124,7 @@ fn read_number<T: std::str::FromStr>(path: &Path) -> Option<T> {
 }
 
 /// Reads the online CPUs below `devices`, without their interrupts.
-fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>) -> Vec<HardwareThread> {
+fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>, memory_nodes: Option<Vec<usize>>) -> Vec<HardwareThread> {
     let (cpu_root, node_root) = (devices.join("system/cpu"), devices.join("system/node"));
     let online: BTreeSet<usize> = read_list(&cpu_root.join("online")).into_iter().chain(allowed.iter().copied()).collect();
     let (isolated, atoms) = (read_list(&cpu_root.join("isolated")), read_list(&devices.join("cpu_atom/cpus")));
@@ -123,6 +132,9 @@ fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>) -> V
     let nodes: Vec<_> = read_list(&node_root.join("online")).into_iter().map(node_cpus).collect();
     // The kernel keeps the affinity within the cpuset, so any other list is that of another group.
     let cpuset = cpuset.filter(|cpuset| allowed.iter().all(|cpu| cpuset.contains(cpu)));
+    let (memory_nodes, with_memory) = (memory_nodes.filter(|_| cpuset.is_some()), read_list(&node_root.join("has_memory")));
+    let has_memory =
+        |node| (with_memory.is_empty() || with_memory.contains(node)) && memory_nodes.as_ref().is_none_or(|nodes| nodes.contains(node));
     let speed = |number: usize, file| read_number::<u64>(&cpu_root.join(format!("cpu{number}/{file}")));
     let top_speeds =
         ["cpu_capacity", "cpufreq/cpuinfo_max_freq"].map(|file| (file, online.iter().filter_map(|cpu| speed(*cpu, file)).max()));
@@ -141,6 +153,7 @@ fn read_cpus(devices: &Path, allowed: &[usize], cpuset: Option<Vec<usize>>) -> V
             cache: cache.or_else(|| node?.1.first().copied()).unwrap_or(0),
             node: node.map_or(0, |(node, _)| *node),
             socket,
+            has_memory: node.is_none_or(|(node, _)| has_memory(node)),
             interrupts: 0,
             is_efficiency: atoms.contains(&number) || top_speeds.iter().any(is_slow),
             is_isolated: isolated.contains(&number),
@@ -185,7 +198,7 @@ mod tests {
             write(&format!("cpu/cpu{cpu}/topology/thread_siblings_list"), siblings);
             write(&format!("cpu/cpu{cpu}/cpufreq/cpuinfo_max_freq"), khz);
         }
-        let cpus = read_cpus(devices.path(), &[0, 1], Some(vec![0, 1, 2]));
+        let cpus = read_cpus(devices.path(), &[0, 1], Some(vec![0, 1, 2]), None);
         assert_eq!([cpus[2].access, cpus[3].access], [CpuAccess::OnRequest, CpuAccess::Forbidden]);
         assert_eq!(
             Machine { cpus, quota: None }.to_string(),
@@ -194,8 +207,22 @@ mod tests {
     }
 
     #[test]
+    fn a_node_has_memory_only_if_the_cpuset_allows_it() {
+        let devices = tempfile::tempdir().unwrap();
+        let nodes = devices.path().join("system/node");
+        for node in 0..3 {
+            fs::create_dir_all(nodes.join(format!("node{node}"))).unwrap();
+            fs::write(nodes.join(format!("node{node}/cpulist")), node.to_string()).unwrap();
+        }
+        fs::write(nodes.join("online"), "0-2").unwrap();
+        fs::write(nodes.join("has_memory"), "1-2").unwrap();
+        let cpus = read_cpus(devices.path(), &[0, 1, 2], Some(vec![0, 1, 2]), Some(vec![0, 1]));
+        assert_eq!(cpus.iter().map(|cpu| cpu.has_memory).collect::<Vec<_>>(), [false, true, false]);
+    }
+
+    #[test]
     fn without_sysfs_each_allowed_cpu_is_a_core() {
-        let cpus = read_cpus(tempfile::tempdir().unwrap().path(), &[2, 5], None);
+        let cpus = read_cpus(tempfile::tempdir().unwrap().path(), &[2, 5], None, None);
         assert_eq!(cpus.iter().map(|cpu| (cpu.core, cpu.cache, cpu.node)).collect::<Vec<_>>(), [(2, 0, 0), (5, 0, 0)]);
     }
 

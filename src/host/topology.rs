@@ -88,6 +88,7 @@ impl From<&CpuTopology> for Machine {
             cache: socket,
             node: socket,
             socket,
+            has_memory: true,
             interrupts,
             is_efficiency: false,
             is_isolated: false,

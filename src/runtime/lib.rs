@@ -12,6 +12,7 @@
 
 pub mod admin;
 mod admin_server;
+mod affinity;
 mod audit;
 mod background;
 mod certificates;

@@ -26,7 +26,6 @@ use crate::listeners::ClientListeners;
 use crate::logging;
 use crate::membership_file::MembershipFile;
 use crate::os::files::FileDisk;
-use crate::os::machine::Machine;
 use crate::os::memory;
 use crate::os::readiness;
 use crate::os::sys;
@@ -109,7 +108,7 @@ pub fn serve_full(
     reload: &dyn Fn() -> Option<Config>,
     on_serving: &dyn Fn(),
 ) -> Result<(), StartError> {
-    let placements = ThreadPlacement::plan(&Machine::detect(), &config);
+    let placements = ThreadPlacement::plan(&extra.machine(), &config);
     placements.check(false).map_err(StartError::Thread)?;
     place_main_thread(&placements);
     memory::release_regularly()?;
@@ -174,6 +173,9 @@ fn place_main_thread(placements: &ThreadPlacement) {
     match sys::prefer_node(node) {
         Ok(true) => {}
         Ok(false) => tracing::warn!(node, "the process was started with a NUMA memory policy, which decides where the tree is allocated"),
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            tracing::warn!(node, %error, "cannot prefer the pipeline's NUMA node for the tree; check that cpuset.mems includes it")
+        }
         Err(error) => {
             tracing::warn!(node, %error, "cannot prefer the pipeline's NUMA node for the tree; allow the set_mempolicy system call")
         }
@@ -385,6 +387,7 @@ impl RunningServer {
     fn begin(&mut self) -> Result<(), StartError> {
         let (disk, recovered) = self.unwritten.take().expect("the cores load only once");
         memory::stop_using_huge_pages();
+        crate::affinity::start()?;
         if self.server.pipeline < self.server.shards {
             // A small machine has no idle core for that thread, and it would delay a shard's clients.
             memory::stop_prefaulting();

@@ -42,7 +42,7 @@ persistence:
   # If empty, the cluster's default class; "-" is no class. `storageClass` means the same.
   storageClassName: ""
 
-# The server starts one thread per requested CPU, and divides the memory limit between the tree, its clients and its own work.
+# The server plans its threads for the requested CPUs, and divides the memory limit between the tree, its clients and its own work.
 resources:
   requests:
     cpu: "1"

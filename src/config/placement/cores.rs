@@ -10,7 +10,8 @@ pub(super) struct PhysicalCore {
     pub cpus: Vec<usize>,
     cache: usize,
     node: usize,
-    socket: usize,
+    pub socket: usize,
+    pub has_memory: bool,
     is_efficiency: bool,
     is_interrupted: bool,
 }
@@ -32,21 +33,21 @@ pub(super) fn of(machine: &Machine, numbers: &[usize]) -> Vec<PhysicalCore> {
     });
     let interrupted = machine.interrupted();
     let core = |threads: &[&HardwareThread]| {
-        let HardwareThread { number, cache, node, socket, is_efficiency, .. } = *threads[0];
+        let HardwareThread { number, cache, node, socket, has_memory, is_efficiency, .. } = *threads[0];
         let cpus = threads.iter().map(|cpu| cpu.number).collect();
-        PhysicalCore { cpus, cache, node, socket, is_efficiency, is_interrupted: interrupted.contains(&number) }
+        PhysicalCore { cpus, cache, node, socket, has_memory, is_efficiency, is_interrupted: interrupted.contains(&number) }
     };
     cpus.chunk_by(|one, next| one.core == next.core).map(core).collect()
 }
 
-/// Orders `cores` for one server. The first two are the best pair for the serial threads: fast, in one L3 cache, and free of interrupts.
+/// Orders `cores` for one server. The first two are the best pair for the serial threads: beside memory, fast, in one L3 cache, and free of interrupts.
 /// The others follow by their distance from the tree, which is on the node of that pair.
 pub(super) fn best_first(cores: &[PhysicalCore]) -> Vec<PhysicalCore> {
     let quality = |core: &PhysicalCore| (core.is_efficiency, core.is_interrupted);
     let worse_of_best_pair = |domain: &&[PhysicalCore]| {
         let mut qualities: Vec<_> = domain.iter().map(quality).collect();
         qualities.sort_unstable();
-        (domain.len() < 2, qualities[1.min(domain.len() - 1)])
+        (!domain[0].has_memory, domain.len() < 2, qualities[1.min(domain.len() - 1)])
     };
     let domains = cores.chunk_by(|one, next| (one.node, one.cache) == (next.node, next.cache));
     let Some([home, ..]) = domains.min_by_key(worse_of_best_pair) else { return Vec::new() };

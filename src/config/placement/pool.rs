@@ -37,14 +37,27 @@ pub(super) fn automatic(machine: &Machine, config: &Config) -> Result<Vec<Physic
         return Err(format!("the rest of the system shares the {}", counted(all.len(), "core")));
     }
     let wanted = ThreadCounts::for_cores(config, &cores::best_first(&all)).total();
+    let device_socket = all[0].socket;
     if config.server.id != 0 || servers > 1 {
         // Every server must see the same parts, and the interrupts change as soon as the first one runs.
         all.sort_by_key(PhysicalCore::position);
     }
-    let parts = cores::divide(&all, wanted, servers);
+    let mut parts = cores::divide(&all, wanted, servers);
+    let has_memory = |part: &&[PhysicalCore]| part.iter().any(|core| core.has_memory);
+    if parts.iter().copied().filter(has_memory).count() >= servers {
+        parts.retain(has_memory);
+    }
+    if servers == 1 {
+        parts.sort_by_key(|part| part[0].socket != device_socket);
+    }
+    // The membership shows that no other server needs this socket.
+    if neighbours.len() == 1 {
+        let socket = parts[0][0].socket;
+        parts.retain(|part| part[0].socket == socket);
+    }
     // Without neighbours in the membership, consecutive ids still choose different parts.
     let rank = neighbours.iter().position(|id| *id == config.server.id).filter(|_| servers > 1);
-    let own: Vec<usize> = cores::spread(parts[rank.unwrap_or(config.server.id.into()) % parts.len()]).collect();
+    let own: Vec<usize> = cores::spread(parts[rank.unwrap_or(config.server.id.saturating_sub(1).into()) % parts.len()]).collect();
     Ok(cores::best_first(&cores::of(machine, &own)))
 }
 

@@ -15,6 +15,7 @@ fn machine(cores: usize, threads_per_core: usize, [per_cache, per_node, per_sock
             cache: core / per_cache * per_cache,
             node: core / per_node,
             socket: core / per_socket,
+            has_memory: true,
             interrupts: 10,
             is_efficiency: false,
             is_isolated: false,
@@ -123,6 +124,36 @@ fn the_socket_with_interrupts_is_preferred_and_its_interrupted_core_is_avoided()
 }
 
 #[test]
+fn the_only_server_of_a_host_runs_beside_the_devices() {
+    let member = |id| format!("[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = 200{id}\nelection_port = 300{id}\n");
+    for device_cpu in [0, 32] {
+        let machine = changed(two_xeons(), device_cpu..=device_cpu, |cpu| cpu.interrupts = 100_000);
+        for id in 1..=3 {
+            let mut config = load(&format!("server.id = {id}\n{}", [1, 2, 3].map(member).concat()));
+            config
+                .ensemble
+                .iter_mut()
+                .flat_map(|ensemble| &mut ensemble.servers)
+                .for_each(|server| server.host = format!("zk{}", server.id));
+            assert_eq!(ThreadPlacement::plan(&machine, &config).tree_node, Some(device_cpu / 32), "server {id}");
+        }
+        assert_eq!(plan(&machine, "server.id = 1").tree_node, Some(device_cpu / 32));
+    }
+}
+
+#[test]
+fn the_serial_threads_avoid_a_node_without_memory() {
+    for machine in [two_xeons(), machine(16, 1, [8, 8, 8])] {
+        let machine = changed(machine, 0..=127, |cpu| cpu.has_memory = cpu.node == 1);
+        for toml in ["", "server.id = 1", "server.id = 2"] {
+            assert_eq!(plan(&machine, toml).tree_node, Some(1), "{toml}");
+        }
+        let listed = plan(&machine, "threads.pinning = \"0-7\"");
+        assert!(listed.tree_node.is_none() && listed.check(true).unwrap()[0].contains("node 0, which has no memory"));
+    }
+}
+
+#[test]
 fn servers_on_one_machine_share_no_core() {
     let member = |(id, host)| format!("[[ensemble.servers]]\nid = {id}\nhost = \"{host}\"\npeer_port = 200{id}\nelection_port = 300{id}\n");
     let ensemble: &str = &[(1, "127.0.0.1"), (4, "127.0.0.2"), (7, "localhost")].map(member).concat();
@@ -182,6 +213,23 @@ fn stages_get_their_own_threads_as_cores_are_added() {
     assert_eq!(threads(2, 1, "client.frame_bytes_max = 60000000"), (1, true, false));
     assert_eq!(threads(2, 1, "client.frame_bytes_max = 60000000\nthreads.pinning = \"0-1\""), (1, true, false));
     assert_eq!(threads(2, 1, "client.frame_bytes_max = 60000000\nthreads.pinning = \"0-1\"\nthreads.shards = 2"), (2, false, false));
+}
+
+#[test]
+fn settings_that_cost_a_large_machine_its_serial_threads_are_reported() {
+    let warnings = |cores, toml| plan(&flat(cores, 1), toml).check(true).unwrap().join("\n");
+    for toml in ["threads.shards = 16", "threads.shards = 15", "threads.shards = 2", "threads.shards = 16\nthreads.pinning = \"none\""] {
+        assert!(warnings(16, toml).ends_with("unset threads.shards to run both beside 14 shards"), "{toml}");
+    }
+    assert!(warnings(16, "threads.pipeline = \"shared\"").contains("unset threads.pipeline"));
+    assert_eq!([warnings(16, "threads.shards = 14"), warnings(4, "threads.shards = 4")], ["", ""]);
+}
+
+#[test]
+fn a_share_of_a_machine_is_planned_like_a_quota() {
+    let share = plan(&two_xeons().with_share(16), "");
+    assert_eq!((share.shards, share.dedicated(), share.apply, share.check(true)), (14, true, Some(None), Ok(Vec::new())));
+    assert_eq!(pinned(&plan(&in_cpuset(two_xeons(), &[4, 5, 6, 7]).with_share(4), "")), [5, 6, 7, 4]);
 }
 
 #[test]

@@ -8,7 +8,8 @@ metadata:
   labels:
     {{- include "falconer.labels" . | nindent 4 }}
 spec:
-  maxUnavailable: 1
+  # Two servers have no quorum without either one.
+  maxUnavailable: {{ eq (include "falconer.replicas" . | int) 2 | ternary 0 1 }}
   selector:
     matchLabels:
       {{- include "falconer.serverLabels" . | nindent 6 }}

@@ -62,8 +62,8 @@ spec:
             - |
               {{- .Files.Get "files/serve.sh" | trim | nindent 14 }}
             - serve.sh
-          {{- if not (hasKey .Values.settings "threads.shards") }}
-          args: [--shards, $(CPUS)]
+          {{- if not (or (hasKey .Values.settings "threads.shards") (hasKey .Values.settings "threads.cpus")) }}
+          args: [-Dthreads.cpus=$(CPUS)]
           {{- end }}
           env:
             - name: SERVER_ID
