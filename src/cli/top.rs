@@ -204,7 +204,7 @@ fn connections(response: &str) -> HashMap<String, u64> {
     response.lines().filter_map(one).collect()
 }
 
-const GROUPS: [&str; 7] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slowest requests", "Threads"];
+const GROUPS: [&str; 7] = ["Addresses", "Identities", "Paths", "Operations", "Sessions", "Slow", "Threads"];
 
 /// Column headings for [`TopEntry::MEASURES`].
 const COLUMNS: [&str; TopEntry::MEASURES.len()] = ["requests/s", "KiB/s", "CPU %", "watches"];
@@ -246,7 +246,7 @@ impl TopScreen {
         frame.render_widget(Line::from(title), head);
         let tab = |(number, name): (usize, &&str)| {
             let style = if number == self.group { Style::new().fg(Color::Yellow).add_modifier(Modifier::BOLD) } else { Style::new().dim() };
-            Span::styled(format!("{} {name}   ", number + 1), style)
+            Span::styled(format!("{} {name}  ", number + 1), style)
         };
         frame.render_widget(Line::from(GROUPS.iter().enumerate().map(tab).collect::<Vec<_>>()), tabs);
         let top = &report.load.top;
@@ -372,9 +372,9 @@ mod tests {
 
     /// Renders `found` and returns the rows of the screen.
     fn screen(view: &TopScreen, report: &TopReport) -> Vec<String> {
-        let mut screen = Terminal::new(TestBackend::new(100, 10)).unwrap();
+        let mut screen = Terminal::new(TestBackend::new(80, 10)).unwrap();
         screen.draw(|frame| view.draw(frame, report)).unwrap();
-        (0..10).map(|y| (0..100).map(|x| screen.backend().buffer()[(x, y)].symbol()).collect()).collect()
+        (0..10).map(|y| (0..80).map(|x| screen.backend().buffer()[(x, y)].symbol()).collect()).collect()
     }
 
     #[test]
