@@ -218,3 +218,40 @@ def test_in_place_of_clickhouse_keeper(tmp_path, operator):
         assert "Uid:\t101\t101" in server.wait_until_serving().execute("cat", "/proc/1/status").stdout
         assert '"status":"ok"' in server.execute("wget", "-qO-", "http://127.0.0.1:9123/ready").stdout
         assert server.execute("bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/2181; printf ruok >&3; cat <&3").stdout == "imok"
+
+
+def keeper_override(tmp_path, text):
+    (tmp_path / "d").mkdir()
+    (tmp_path / "d/own.xml").write_text(f"<clickhouse><keeper_server>{text}</keeper_server></clickhouse>")
+    (tmp_path / "volume").mkdir()
+    return [f"--volume={tmp_path}/d:/etc/clickhouse-keeper/keeper_config.d:ro", f"--volume={tmp_path}/volume:/var/lib/clickhouse"]
+
+
+def test_an_override_extends_keepers_stock_values(tmp_path):
+    flags = keeper_override(tmp_path, "<tcp_port>2181</tcp_port>")
+    changelog = tmp_path / "volume/coordination/log/changelog_1_100000.bin"
+    changelog.parent.mkdir(parents=True)
+    changelog.write_bytes(b"")
+    refused = Container(1, flags)
+    assert refused.wait() == 2 and "is ClickHouse Keeper's data" in refused.log()
+    changelog.unlink()
+    server = Container(1, flags, ["clickhouse-keeper", "--pid-file=/run/keeper/pid"]).wait_until_serving()
+    assert (tmp_path / "volume/coordination/snapshots/superblock").exists() and server.execute("cat", "/run/keeper/pid").stdout == "1\n"
+
+    def query(text, check=True):
+        return server.execute("clickhouse-keeper-client", "-h", "localhost", "--port=2181", "-q", text, check=check)
+
+    assert query("ruok").stdout == "imok\n"
+    assert query("get '/keeper/config'").stdout == "server.1=localhost:9234;participant;1\n"
+    assert query("create '/a' 'b; c'; get a; ls; exists /a; rm /a; exists /a").stdout == "b; c\na zookeeper\n1\n0\n"
+    assert all(query(text, check=False).returncode != 0 for text in ("get /missing", "ls /missing", "reconfig add 'x'", "get '/a"))
+
+
+def test_data_from_the_image_without_stock_values_stays_in_use(tmp_path):
+    flags = keeper_override(tmp_path, "<storage_path>/var/lib/clickhouse</storage_path>")
+    stock = (ROOT / "packaging/zookeeper/lib/keeper_config.xml").read_text().splitlines()
+    (tmp_path / "old.xml").write_text("".join(line for line in stock if "storage_path" not in line))
+    old = Container(1, [*flags, f"--volume={tmp_path}/old.xml:/etc/clickhouse-keeper/keeper_config.xml:ro"]).wait_until_serving()
+    old.execute("clickhouse-keeper-client", "-q", "create /kept data")
+    old.stop()
+    assert Container(1, flags).wait_until_serving().execute("clickhouse-keeper", "client", "-q", "get /kept").stdout == "data\n"

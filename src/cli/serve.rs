@@ -121,7 +121,9 @@ impl Serve {
 /// Fails if the server would start empty beside Keeper's files. ClickHouse would take that for the loss of all its metadata.
 fn check_for_keeper_data(Config { data, .. }: &Config) -> Result<(), ConfigError> {
     let is_new = || !data.dir.join(superblock::FILE_NAME).exists();
-    match [&data.dir, &data.log_dir].into_iter().find_map(|dir| config::find_keeper_data(dir)).filter(|_| is_new()) {
+    // In Keeper's layout, the logs are beside the snapshots under one of several names.
+    let storage = data.dir.parent().filter(|_| data.dir.ends_with("snapshots"));
+    match [&*data.dir, &data.log_dir].into_iter().chain(storage).find_map(config::find_keeper_data).filter(|_| is_new()) {
         Some(file) => Err(ConfigError::Relation(format!(
             "{} is ClickHouse Keeper's data, which Falconer cannot read. Nothing was changed. Start Keeper again, give Falconer \
              other directories, and copy the tree with `falconer mirror --to-backup` and `falconer restore`",

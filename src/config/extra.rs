@@ -74,6 +74,9 @@ impl KeeperConfig {
             rules: if self.enabled { WriteRules::keeper(config.client.frame_bytes_max) } else { WriteRules::default() },
             has_ttl_nodes: config.features.extended_types,
             availability_zone: self.availability_zone.clone(),
+            servers: self
+                .enabled
+                .then(|| config.ensemble.as_ref().map_or(self.servers.clone(), |listed| listed.members().servers().into())),
         }
     }
 }

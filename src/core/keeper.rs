@@ -5,6 +5,7 @@
 
 use crate::tree::path;
 use falconer_wire::limits::{BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX, REMOVE_NODES_MAX};
+use falconer_wire::members::Member;
 use falconer_wire::record::Stat;
 
 /// For clients that predate feature flags. It covers the features up to check-not-exists.
@@ -65,6 +66,8 @@ pub struct KeeperProfile {
     pub rules: WriteRules,
     pub has_ttl_nodes: bool,
     pub availability_zone: Option<String>,
+    /// The configured servers, if this server stands in for Keeper.
+    pub servers: Option<Vec<Member>>,
 }
 
 impl KeeperProfile {
@@ -96,6 +99,7 @@ impl KeeperProfile {
             VirtualNode::FeatureFlags => self.features().iter().fold(0, |bits, (_, on)| bits << 1 | u16::from(*on)).to_be_bytes().into(),
             VirtualNode::ApiVersion => API_VERSION.into(),
             VirtualNode::MaxRequestSize => frame_bytes_max.to_string().into(),
+            VirtualNode::Config => config_text(self.servers.as_ref()?).into(),
             VirtualNode::AvailabilityZone => self.availability_zone.clone()?.into(),
         };
         let stat = Stat { data_length: data.len() as i32, ..Stat::default() };
@@ -103,11 +107,20 @@ impl KeeperProfile {
     }
 }
 
+/// Formats a membership as Keeper does. The last field is the priority, which is the same for all servers.
+fn config_text(servers: &[Member]) -> String {
+    let line = |Member { id, host, peer_port, observer, .. }: &Member| {
+        format!("server.{id}={host}:{peer_port};{};1", if *observer { "learner" } else { "participant" })
+    };
+    servers.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
 pub(crate) enum VirtualNode {
     FeatureFlags,
     ApiVersion,
     MaxRequestSize,
     AvailabilityZone,
+    Config,
 }
 
 impl VirtualNode {
@@ -118,6 +131,7 @@ impl VirtualNode {
             "api_version" => Some(VirtualNode::ApiVersion),
             "max_request_size" => Some(VirtualNode::MaxRequestSize),
             "availability_zone" => Some(VirtualNode::AvailabilityZone),
+            "config" => Some(VirtualNode::Config),
             _ => None,
         }
     }

@@ -201,3 +201,8 @@ def test_an_operator_scales_by_rewriting_the_server_list(replicas, operator):
     subprocess.run([servers.BINARY, "members", "remove", "1", "--server", first.hosts], check=True, timeout=30)
     second.terminate()
     assert keeper_session(keeper.scale([first]).port).create("/alone") == "/alone"
+
+
+def test_keeper_config_lists_the_servers(replicas):
+    alone = replicas.add().start()
+    assert keeper_session(alone.port).get_data("/keeper/config")[0].decode() == f"server.0=127.0.0.1:{alone.peer_port};participant;1"

@@ -10,12 +10,20 @@ lib=$(dirname "$(realpath "$0")")/../lib
 # shellcheck source-path=SCRIPTDIR source=../lib/volumes.sh
 . "$lib/volumes.sh"
 
-# ClickHouse's operators set no command, so Keeper's configuration replaces the default one.
-if [[ $* = "zkServer.sh start-foreground" ]] && { [[ -n ${KEEPER_CONFIG:-} ]] || grep -Rqs keeper_server /etc/clickhouse-keeper; }; then
+# Whether the container has been given Keeper's configuration or Keeper's volume.
+is_keeper() {
+    local config=/etc/clickhouse-keeper
+    [[ -n ${KEEPER_CONFIG:-} || -n $(find -L $config -type f ! -path $config/keeper_config.xml -print -quit 2>/dev/null) ]] ||
+        { [[ -f $config/keeper_config.xml ]] && ! cmp -s $config/keeper_config.xml "$lib/keeper_config.xml"; } ||
+        mountpoint -q /var/lib/clickhouse || [[ -d /var/lib/clickhouse/coordination ]]
+}
+
+# ClickHouse's operators set no command, so Keeper's replaces the default one.
+if [[ $* = "zkServer.sh start-foreground" ]] && is_keeper; then
     set -- clickhouse-keeper
 fi
 # These commands need no zoo.cfg.
-if [[ ${1:-} = zkCli.sh || ${1:-} = *clickhouse-keeper || (${1:-} = falconer && ! -w $ZOO_DATA_DIR) ]]; then
+if [[ ${1:-} = zkCli.sh || ${1:-} = *clickhouse-keeper?(-client) || (${1:-} = falconer && ! -w $ZOO_DATA_DIR) ]]; then
     exec "$@"
 fi
 

@@ -14,23 +14,35 @@ use super::builder::ConfigBuilder;
 use super::ensemble::{ListedMember, ServerConfig, find_own, is_on_loopback};
 use super::settings::SETTINGS;
 use super::values::{parse_path, resolve};
-use super::{ConfigError, spelling};
+use super::{ConfigError, read, spelling};
 use crate::fourletter::Whitelist;
 use element::Element;
 use falconer_auth::tls::ClientAuth;
+use falconer_core::log::{segment, superblock};
 use falconer_wire::limits::FRAME_BYTES_CEILING;
 use falconer_wire::members::{IDS, is_wildcard};
 use std::collections::BTreeSet;
+use std::net::UdpSocket;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 /// The top-level keys that are read. The others may belong to a ClickHouse server that shares the file.
-const SECTIONS: [&str; 8] =
-    ["keeper_server", "falconer", "listen_host", "interserver_listen_host", "max_connections", "openSSL", "path", "prometheus"];
+const SECTIONS: [&str; 9] = [
+    "keeper_server",
+    "falconer",
+    "listen_host",
+    "interserver_listen_host",
+    "max_connections",
+    "openSSL",
+    "path",
+    "placement",
+    "prometheus",
+];
 
 /// Keeper's keys whose value is that of a setting.
-const SAME_VALUE: [(&str, &str); 9] = [
+const SAME_VALUE: [(&str, &str); 10] = [
     ("keeper_server.superdigest", "digest_auth.super_digest"),
+    ("placement.availability_zone", "keeper.availability_zone"),
     ("keeper_server.availability_zone.value", "keeper.availability_zone"),
     ("keeper_server.http_control.port", "keeper.control_port"),
     ("keeper_server.http_control.readiness.endpoint", "keeper.ready_path"),
@@ -56,6 +68,8 @@ const ALWAYS_ON: [&str; 4] = [
 ];
 
 const DEFAULT_PATH: &str = "/var/lib/clickhouse-keeper";
+/// The parent of the directories in Keeper's stock file, which the image has too.
+const STOCK_PATH: &str = "/var/lib/clickhouse/coordination";
 
 /// Applies the file at `path` and those that are merged into it.
 pub(super) fn apply(path: &Path, builder: &mut ConfigBuilder) -> Result<(), ConfigError> {
@@ -124,6 +138,9 @@ impl KeeperKeys<'_> {
     }
 
     fn apply_plain_keys(&mut self) -> Result<(), ConfigError> {
+        if let Some(file) = self.take("placement.availability_zone_from_file") {
+            self.set("keeper.availability_zone", read(Path::new(&file.text))?.trim(), &file)?;
+        }
         for (path, setting) in SAME_VALUE {
             self.copy(path, setting)?;
         }
@@ -183,21 +200,31 @@ impl KeeperKeys<'_> {
         // A Keeper inside a ClickHouse server uses the subdirectory, which Keeper's image creates in any case.
         let in_use = [top.clone(), top.join("coordination")].into_iter().find(|base| base.join("snapshots").is_dir());
         let base = path("keeper_server.storage_path")?.or(in_use).unwrap_or(top);
-        let snapshots = path("keeper_server.snapshot_storage_path")?.unwrap_or(base.join("snapshots"));
-        let logs = path("keeper_server.log_storage_path")?.unwrap_or(base.join("logs"));
+        let snapshots = choose_directory(path("keeper_server.snapshot_storage_path")?, base.join("snapshots"), superblock::FILE_NAME);
+        let logs = choose_directory(path("keeper_server.log_storage_path")?, base.join("logs"), &segment::file_name(0));
         (self.builder.config.data.dir, self.builder.config.data.log_dir) = (snapshots, logs);
         Ok(())
     }
 
     fn apply_servers(&mut self) -> Result<(), ConfigError> {
-        let mut listed = Vec::new();
+        let (mut listed, mut followers) = (Vec::new(), 0);
         let raft = self.root.child_mut("keeper_server").and_then(|server| server.child_mut("raft_configuration"));
         for server in raft.into_iter().flat_map(|raft| &mut raft.children).filter(|child| child.name.starts_with("server")) {
+            let starts_as_follower = server.child_mut("start_as_follower").map_or(Ok(false), |element| element.as_bool())?;
+            followers += usize::from(starts_as_follower);
             listed.push(member(server)?);
         }
         if listed.is_empty() {
             return Err(self.incomplete("keeper_server.raft_configuration lists no server"));
         }
+        // A start script that has failed to find the ensemble writes such a list. Serving it would found a second ensemble.
+        if followers == listed.len() {
+            return Err(self.incomplete("every server in raft_configuration has start_as_follower: list the running servers too"));
+        }
+        if self.take("keeper_server.hostname_checks_enabled").map_or(Ok(true), |element| element.as_bool())? {
+            check_host_names(&listed)?;
+        }
+        self.builder.extra.keeper.servers = listed.iter().map(|one| one.server.clone()).collect();
         find_own(&listed, self.builder.config.server.id, "server_id")?;
         // The name of a server may be that of a proxy, such as a Kubernetes service.
         let hosts = self.root.take_all("interserver_listen_host");
@@ -265,11 +292,15 @@ impl KeeperKeys<'_> {
     fn report_the_rest(self) -> Result<(), ConfigError> {
         let features = self.builder.extra.keeper.profile(&self.builder.config).features();
         let uses_tls = self.builder.config.client.takes_tls() || self.builder.config.links.tls.certificate.is_some();
-        let mut ignored = BTreeSet::new();
+        let (mut ignored, mut has_s3_snapshot) = (BTreeSet::new(), false);
         for (path, element) in self.root.leaves().into_iter().filter(|(_, element)| !element.is_empty()) {
             let section = path.split('.').next().unwrap_or_default();
             if let Some(why) = why_required(element).filter(|_| section == "keeper_server") {
                 return Err(element.refusal(&format!("is not supported, and ignoring it {why}")));
+            }
+            if path.starts_with("keeper_server.s3_snapshot.") {
+                has_s3_snapshot = true;
+                continue;
             }
             let feature = path.strip_prefix("keeper_server.feature_flags.").unwrap_or_default();
             let holds_anyway =
@@ -278,6 +309,13 @@ impl KeeperKeys<'_> {
             if !holds_anyway {
                 ignored.insert(if is_unused { section } else { path.trim_start_matches("keeper_server.") }.to_owned());
             }
+        }
+        if has_s3_snapshot {
+            self.builder.warn(format!(
+                "{}: s3_snapshot has no effect: nothing is uploaded, so this ensemble has no off-site backup until you set one up as in \
+                 docs/operating/off-site-backups.md",
+                self.file.display()
+            ));
         }
         if !ignored.is_empty() {
             self.builder.warn(format!("{}: keys without effect: {}", self.file.display(), Vec::from_iter(ignored).join(", ")));
@@ -300,6 +338,25 @@ fn why_required(element: &Element) -> Option<&'static str> {
     }
 }
 
+/// Returns the directory that is `named`, or else the `default`. The image of release 0.3.0 had no stock file, so data that it has written to
+/// the default, recognized by `file`, stays in use.
+fn choose_directory(named: Option<PathBuf>, default: PathBuf, file: &str) -> PathBuf {
+    let hides_data =
+        |named: &PathBuf| named.parent() == Some(Path::new(STOCK_PATH)) && !named.join(file).exists() && default.join(file).exists();
+    named.filter(|named| !hides_data(named)).unwrap_or(default)
+}
+
+/// Rejects `localhost` beside another host, on which that name is another machine.
+fn check_host_names(listed: &[ListedMember]) -> Result<(), ConfigError> {
+    let Some(local) = listed.iter().find(|one| one.server.host == "localhost") else { return Ok(()) };
+    let is_here = |host: &str| resolve(host).is_some_and(|address| UdpSocket::bind((address, 0)).is_ok());
+    let Some(other) = listed.iter().find(|one| !is_on_loopback(&one.server) && !is_here(&one.server.host)) else { return Ok(()) };
+    let (id, host) = (local.server.id, &other.server.host);
+    let what =
+        format!("server {id} is at localhost, which {host} cannot reach: use its host name, or set hostname_checks_enabled to false");
+    Err(ConfigError::Refused { place: local.place.clone(), what })
+}
+
 /// Takes the keys of one `raft_configuration.server`.
 fn member(server: &mut Element) -> Result<ListedMember, ConfigError> {
     let mut required = |name: &str| server.take(name).ok_or_else(|| server.refusal(&format!("has no {name}")));
@@ -308,6 +365,9 @@ fn member(server: &mut Element) -> Result<ListedMember, ConfigError> {
         element.text.parse().ok().filter(|number| range.contains(number)).ok_or_else(|| element.bad_value(&allowed))
     };
     let (id, host, port) = (number(required("id")?, IDS)?, required("hostname")?.text, number(required("port")?, 1..=u16::MAX)?);
+    if let Some(again) = server.children.iter().find(|child| ["id", "hostname", "port"].contains(&child.name.as_str())) {
+        return Err(again.refusal("appears twice in one <server>: give each server an element of its own"));
+    }
     let observer = !server.take("can_become_leader").map_or(Ok(true), |element| element.as_bool())?;
     let member = ServerConfig { observer, ..ServerConfig::new(id, host.trim_matches(['[', ']']).into(), port) };
     Ok(ListedMember { place: server.place.clone(), server: member, group: None })

@@ -104,6 +104,23 @@ fn falconers_own_settings_override_keepers() {
 }
 
 #[test]
+fn the_zone_comes_from_placement_unless_keeper_server_has_one() {
+    let zone = |yaml: &str| {
+        let files: [(&str, &[u8]); 3] = [("k.xml", XML.as_bytes()), ("k.d/o.yaml", yaml.as_bytes()), ("zone", b"west\n")];
+        load(&files).unwrap().extra.keeper.availability_zone.unwrap()
+    };
+    assert_eq!(zone("placement: {availability_zone: north}"), "north");
+    assert_eq!(zone("placement: {availability_zone_from_file: DIR/zone}"), "west");
+    assert_eq!(zone("placement: {availability_zone: north}\nkeeper_server: {availability_zone: {value: south}}"), "south");
+}
+
+#[test]
+fn s3_snapshot_has_a_warning_of_its_own() {
+    let warnings = with_override("keeper_server: {s3_snapshot: {endpoint: a, secret_access_key: hunter2}}").unwrap().warnings;
+    assert!(warnings[0].contains("nothing is uploaded") && !warnings[1].contains("s3_snapshot"), "{warnings:?}");
+}
+
+#[test]
 fn mistakes_and_unsafe_keys_stop_the_start() {
     let laughs: String = (1..40).map(|n| format!("a{n}: &a{n} [*a{m}, *a{m}]\n", m = n - 1)).collect();
     let cases = [
@@ -115,7 +132,10 @@ fn mistakes_and_unsafe_keys_stop_the_start() {
         ("keeper_server: {raft_configuration: {secure: true}}", "needs openSSL.server.certificateFile"),
         ("keeper_server: {raft_configuration: {'@replace': 1}}", "lists no server"),
         ("keeper_server: {raft_configuration: {server: {'@replace': 1, id: 0}}}", "server has no hostname"),
-        ("keeper_server: {raft_configuration: {server: [{}, {id: 1, hostname: b, port: 1}]}}", "peers must authenticate"),
+        ("keeper_server: {raft_configuration: {server: [{hostname: a}, {id: 1, hostname: b, port: 1}]}}", "peers must authenticate"),
+        ("keeper_server: {raft_configuration: {server: {start_as_follower: true}}}", "every server in raft_configuration has start_as"),
+        ("keeper_server: {raft_configuration: {server: {id: [0, 1]}}}", "id appears twice"),
+        ("keeper_server: {raft_configuration: {server: [{}, {id: 1, hostname: 192.0.2.1, port: 1}]}}", "server 0 is at localhost"),
         ("keeper_server: {server_id: 4}", "sets the server ID to 4, but the listed servers are 0"),
         ("keeper_server: {server_id: ''}", "server_id is missing"),
         ("keeper_server: {server_id: {'@from_env': UNSET_ID}}", "server_id needs the environment variable UNSET_ID"),
