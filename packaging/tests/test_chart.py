@@ -16,6 +16,7 @@ from release import CHART, DOMAIN, Release, render
 
 EVERYTHING = {
     "replicas": 5,
+    "backup": {"enabled": True, "storageClassName": "cold", "upload": {"remote": "s3:a/b", "secretName": "s3"}},
     "enabled": True,
     "commonLabels": {"team": "a"},
     "commonAnnotations": {"owner": "a"},
@@ -73,7 +74,9 @@ def test_selectors_match_only_their_targets():
     selectors = [objects["Service", name]["spec"]["selector"] for name in ("falconer", "falconer-servers")]
     selectors += [objects[kind, "falconer"]["spec"]["selector"]["matchLabels"] for kind in ("StatefulSet", "PodDisruptionBudget")]
     for selector in selectors:
-        assert selected(selector, ("StatefulSet", "Job"), lambda found: found["spec"]["template"]["metadata"]["labels"]) == ["falconer"]
+        assert selected(selector, ("StatefulSet", "Job", "Deployment"), lambda found: found["spec"]["template"]["metadata"]["labels"]) == [
+            "falconer"
+        ]
     monitor = objects["ServiceMonitor", "falconer"]["spec"]
     [service] = selected(monitor["selector"]["matchLabels"], ("Service",), lambda found: found["metadata"]["labels"])
     assert monitor["endpoints"][0]["port"] in [port["name"] for port in objects["Service", service]["spec"]["ports"]]
@@ -81,7 +84,12 @@ def test_selectors_match_only_their_targets():
 
 @pytest.mark.parametrize(
     "values, message",
-    [({"replicas": 0}, "replicas"), ({"replica": 3}, "replica"), ({"settings": {"client.port": 1}}, "client.port cannot be changed")],
+    [
+        ({"replicas": 0}, "replicas"),
+        ({"replica": 3}, "replica"),
+        ({"settings": {"client.port": 1}}, "client.port cannot be changed"),
+        ({"backup": {"enabled": True}}, "needs tls.secretName"),
+    ],
 )
 def test_invalid_values(values, message):
     with pytest.raises(AssertionError, match=f"(?s)Error: .*{message}"):
@@ -267,3 +275,16 @@ def test_move_to_tls_and_scale(tmp_path):
     assert voters(release.pods[3]) == [1, 2, 3]
     assert release.pods[3].execute("falconer", "get", "/a").stdout == "b"
     assert release.pods[1].execute(*plaintext, check=False).returncode != 0
+
+
+def test_the_backup_follows_the_servers(tmp_path):
+    issue_certificate(tmp_path / "issued", f"*.{DOMAIN}")
+    release = Release(
+        tmp_path, {"certificate": {name: (tmp_path / "issued" / name).read_bytes() for name in ("ca.crt", "tls.crt", "tls.key")}}
+    )
+    release.apply({"replicas": 1, "tls": {"secretName": "certificate"}, "backup": {"enabled": True}})
+    backup = release.start_pod(release.objects["Deployment", "falconer-backup"]["spec"]["template"]["spec"], HOSTS[-1])
+    backup.wait_until(lambda: "following from" in backup.log())
+    release.pods[1].execute("falconer", "create", "/saved")
+    backup.wait_until(lambda: "/saved" in backup.execute("falconer", "history", "--from", "/backup/data", check=False).stdout)
+    assert "falconer_backup_lag_seconds" in http_get(HOSTS[-1], 7001, "/metrics")

@@ -1,5 +1,5 @@
 //! `falconer certs`: creates a CA and certificates for tests and small installations. All files are in one directory, and each certificate
-//! shares a PEM file with its key. Never overwrites a file, and signs only with a CA that it created.
+//! shares a PEM file with its key. Overwrites a file only to renew it, and signs only with a CA that it created.
 
 use crate::Exit;
 use clap::{Args, Subcommand};
@@ -11,7 +11,7 @@ use rcgen::{
 };
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -54,6 +54,9 @@ struct AddCertificate {
     /// Host names and IP addresses of the server.
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
     hosts: Vec<String>,
+    /// Replace the existing NAME.pem. Without --host, the new certificate has the hosts of the old one.
+    #[arg(long)]
+    renew: bool,
     /// Validity period in days.
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
@@ -128,21 +131,31 @@ impl AddCertificate {
         let issuer = issuer(&self.location.dir)?;
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let mut params = params(&self.name, self.days);
-        let bad_host = |error| format!("--host {}: {error}", self.hosts.join(","));
-        params.subject_alt_names = CertificateParams::new(self.hosts.clone()).map_err(bad_host)?.subject_alt_names;
+        let file = self.location.dir.join(format!("{}.pem", self.name));
+        let hosts = match (self.renew, file.exists()) {
+            (false, true) => return Err(format!("{} already exists; --renew replaces it", file.display())),
+            (true, false) => return Err(format!("cannot renew {}, which does not exist", file.display())),
+            (true, true) if self.hosts.is_empty() => hosts_in(&file)?,
+            _ => self.hosts.clone(),
+        };
+        let bad_host = |error| format!("--host {}: {error}", hosts.join(","));
+        params.subject_alt_names = CertificateParams::new(hosts.clone()).map_err(bad_host)?.subject_alt_names;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !self.hosts.is_empty() {
+        if !hosts.is_empty() {
             // Servers keep clientAuth as well, because they dial each other.
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         let certificate = params.signed_by(&key, &issuer).map_err(|error| error.to_string())?;
-        let file = self.location.dir.join(format!("{}.pem", self.name));
-        write_new(&file, &(key.serialize_pem() + &certificate.pem()), 0o600)?;
+        let text = key.serialize_pem() + &certificate.pem();
+        match self.renew {
+            true => replace(&file, &text).map_err(|error| format!("cannot replace {}: {error}", file.display()))?,
+            false => write_new(&file, &text, 0o600)?,
+        }
         let file = file.display();
-        Ok(match self.hosts.is_empty() {
+        Ok(match hosts.is_empty() {
             true => format!("Created client certificate {file}; its ACL identity is x509:CN={}\n", self.name),
-            false => format!("Created server certificate {file} for {}\n", self.hosts.join(", ")),
+            false => format!("Created server certificate {file} for {}\n", hosts.join(", ")),
         })
     }
 }
@@ -164,6 +177,24 @@ fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, String> {
     Ok(Issuer::new(authority(name), key))
 }
 
+fn hosts_in(file: &Path) -> Result<Vec<String>, String> {
+    let store = fs::read(file).ok().and_then(|bytes| read_store(&bytes, "").ok());
+    let summary = store.as_ref().and_then(|store| store.certificates.first()).and_then(CertificateSummary::of);
+    summary.map(|summary| summary.names).ok_or_else(|| format!("cannot read the certificate in {}", file.display()))
+}
+
+/// Replaces the file atomically and keeps its owner and mode, because a running server may reload it.
+fn replace(file: &Path, text: &str) -> std::io::Result<()> {
+    let file = file.canonicalize()?;
+    let (old, mut new) = (file.metadata()?, tempfile::NamedTempFile::new_in(file.parent().expect("a file has a directory"))?);
+    new.write_all(text.as_bytes())?;
+    fchown(&new, Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    new.as_file().sync_all()?;
+    new.persist(file)?;
+    Ok(())
+}
+
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), String> {
     let created = OpenOptions::new().write(true).create_new(true).mode(mode).open(file);
     created.and_then(|mut created| created.write_all(text.as_bytes())).map_err(|error| format!("cannot write {}: {error}", file.display()))
@@ -180,7 +211,7 @@ mod tests {
         let location = || CertsDir { dir: dir.path().to_owned() };
         let add = |name: &str, hosts: &[&str]| {
             let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
-            AddCertificate { name: name.into(), hosts, days: 10, location: location() }.run()
+            AddCertificate { name: name.into(), hosts, renew: false, days: 10, location: location() }.run()
         };
         assert!(add("early", &[]).unwrap_err().contains("falconer certs init"));
         init(dir.path()).unwrap();
@@ -188,7 +219,11 @@ mod tests {
         add("zk1", &["localhost", "10.0.0.1"]).unwrap();
         assert!(add("alice", &[]).unwrap_err().contains("exists") && init(dir.path()).is_err(), "nothing is overwritten");
         let store = |name: &str| read_store(&fs::read(dir.path().join(name)).unwrap(), "").unwrap();
+        let renew = |name: &str| AddCertificate { name: name.into(), hosts: Vec::new(), renew: true, days: 10, location: location() }.run();
+        let first = store("zk1.pem");
+        assert!(renew("zk1").unwrap().contains("for localhost, 10.0.0.1") && renew("bob").is_err());
         let (authority, server) = (store("ca.pem"), store("zk1.pem"));
+        assert_ne!(first.certificates, server.certificates);
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
         let link = PeerTlsConfig::new(&server, Some(&authority), true).unwrap();
         assert_eq!((link.check_own("10.0.0.1", now), link.check_own("localhost", now)), (Ok(()), Ok(())));

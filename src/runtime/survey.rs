@@ -19,6 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const CLIENT_PORT: u16 = 2181;
+/// The record type and major version with which a TLS server rejects plain text.
+const TLS_ALERT: &str = "\x15\x03";
 /// Round trips after connecting: a TLS handshake, the command, and the server's own query to its peers.
 const ROUND_TRIPS: u32 = 4;
 
@@ -195,7 +197,10 @@ pub fn four_letters(address: &str, question: &[u8], deadline: Instant, survey_op
     // Connecting takes one round trip, so a distant server gets that much longer for each of the others.
     let timeout = left().unwrap_or_default() + ROUND_TRIPS * started.elapsed();
     let host = full.rsplit_once(':').map_or(&*full, |(host, _)| host).trim_matches(['[', ']']);
-    query(stream, survey_options.tls.as_ref(), host, question, timeout)
+    match query(stream, survey_options.tls.as_ref(), host, question, timeout)? {
+        response if response.starts_with(TLS_ALERT) => Err(io::Error::other("this port requires TLS: pass --tls-ca")),
+        response => Ok(response),
+    }
 }
 
 /// Connects to the first address of `HOST:PORT` that accepts, within `timeout` for all of them.

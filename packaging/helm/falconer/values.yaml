@@ -61,6 +61,25 @@ livenessProbe: {}
 updateStrategy:
   type: RollingUpdate
 
+# A continuous backup on a volume of its own, which outlives the release. Needs `tls.secretName`. Enabling it restarts the servers.
+backup:
+  enabled: false
+  # How far back a restore can go, and the interval between full backups.
+  keep: 7d
+  every: 1d
+  size: 20Gi
+  storageClassName: ""
+  # Verifying a full backup takes as much memory as the tree.
+  resources: {}
+  upload:
+    # An rclone path such as `s3:my-bucket/falconer`. If empty, nothing is uploaded.
+    remote: ""
+    # A Secret whose keys become rclone's environment, such as `RCLONE_CONFIG_S3_TYPE`.
+    secretName: ""
+    intervalSeconds: 300
+    image: rclone/rclone:1
+
+# Allows one eviction at a time, and none with two replicas.
 podDisruptionBudget:
   enabled: true
 

@@ -11,7 +11,7 @@ use crate::error::CliError;
 use crate::tls_options::TlsOptions;
 use crate::typed_flags::TypedFlags;
 use clap::Args;
-use falconer_runtime::config::Password;
+use falconer_runtime::config::{Password, TlsFiles};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -66,6 +66,11 @@ pub(super) fn choose_credentials(typed: &TypedFlags, access: &mut ClientSettings
 }
 
 impl HttpArguments {
+    /// Returns the contents of the TLS files, if they are readable.
+    pub(super) fn tls_files(&self) -> Option<TlsFiles> {
+        self.tls.access().ok()?.tls.read().ok()
+    }
+
     pub(super) fn open(&self, typed: &TypedFlags, timeout: Duration) -> Result<HttpClient, CliError> {
         let mut access = self.tls.access()?;
         if let Some(auth) = &self.auth {

@@ -113,6 +113,10 @@ impl BackupArchive {
         }
     }
 
+    pub(super) fn coverage_fault(&self) -> Option<String> {
+        self.coverage.as_ref()?.fault.clone()
+    }
+
     pub(super) fn newest(&self) -> &BaseSnapshot {
         self.bases.last().expect("an archive has a base")
     }

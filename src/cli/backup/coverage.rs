@@ -10,7 +10,7 @@ use falconer_runtime::logging::stderr_line;
 use falconer_wire::zxid::Zxid;
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -35,9 +35,12 @@ pub(super) struct CoveredRange {
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
     ranges: Vec<CoveredRange>,
+    /// Why the file could not be used.
+    pub fault: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct CoverageFile {
     ranges: Vec<CoveredRange>,
     /// Release 0.2.0 does not write it.
@@ -51,14 +54,20 @@ fn checksum(ranges: &[CoveredRange]) -> u32 {
 impl Coverage {
     /// Release 0.1.0 does not write the file, and a crash can leave it empty. Both give no ranges, as does a corrupt file.
     pub(super) fn read(dir: &Path) -> Coverage {
-        let Some(json) = fs::read(dir.join(FILE)).ok().filter(|json| !json.is_empty()) else { return Coverage::default() };
-        match serde_json::from_slice::<CoverageFile>(&json) {
-            Ok(file) if file.checksum.is_none_or(|expected| expected == checksum(&file.ranges)) => Coverage { ranges: file.ranges },
-            _ => {
-                stderr_line!("{}: corrupt and ignored; each range now ends at its last transaction", dir.join(FILE).display());
-                Coverage::default()
-            }
-        }
+        let problem = match fs::read(dir.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Coverage::default(),
+            Err(error) => error.to_string(),
+            Ok(json) if json.is_empty() => return Coverage::default(),
+            Ok(json) => match serde_json::from_slice::<CoverageFile>(&json) {
+                Ok(CoverageFile { ranges, checksum: stored }) if stored.is_none_or(|stored| stored == checksum(&ranges)) => {
+                    return Coverage { ranges, fault: None };
+                }
+                _ => "corrupt".into(),
+            },
+        };
+        let file = dir.join(FILE);
+        stderr_line!("{}: {problem} and ignored; each range now ends at its last transaction", file.display());
+        Coverage { ranges: Vec::new(), fault: Some(format!("{}: {problem}, so lost transactions would go unnoticed", file.display())) }
     }
 
     pub(super) fn write(&self, dir: &Path) -> Result<(), CliError> {

@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 /// Interval between requests for new transactions.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const FAILURE_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const GROWING_AGE_MAX: Duration = Duration::from_secs(5);
 const BUFFER_BYTES: usize = 1 << 20;
 const LOCK: &str = "lock";
@@ -48,8 +49,14 @@ pub(super) struct FollowOptions {
     metrics_address: Option<String>,
 }
 
-/// Runs the backup until a signal arrives.
-pub(super) fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut out: CommandOutput) -> Result<(), CliError> {
+/// Runs the backup until a signal arrives. `reopen` returns a new client if the TLS files have changed.
+pub(super) fn run(
+    dir: &Path,
+    http: HttpClient,
+    mut reopen: impl FnMut() -> Option<Result<HttpClient, CliError>>,
+    options: &FollowOptions,
+    mut out: CommandOutput,
+) -> Result<(), CliError> {
     let stop = private_files::stop_flag()?;
     let _lock = lock(dir)?;
     let mut coverage = Coverage::read(dir);
@@ -69,16 +76,24 @@ pub(super) fn run(dir: &Path, http: &HttpClient, options: &FollowOptions, mut ou
         &json!({ "directory": shown.to_string(), "followed_from_zxid": zxid.to_string() }),
         format_args!("{shown}: following from zxid {zxid}; stop with Ctrl-C, the next start resumes"),
     )?;
-    let (mut backup, mut is_failing) =
-        (ContinuousBackup { dir, source, changes, coverage, retention, metrics, out, has_warned: false }, false);
+    let (mut backup, mut failure) = (ContinuousBackup { dir, source, changes, coverage, retention, metrics, out, has_warned: false }, None);
     while !stop.load(Ordering::Relaxed) {
+        match reopen() {
+            None => {}
+            Some(Ok(http)) => {
+                backup.source.http = http;
+                stderr_line!("reloaded the TLS files");
+            }
+            Some(Err(error)) => stderr_line!("cannot use the changed TLS files; keeping the previous ones: {error}"),
+        }
         match backup.step(options) {
-            Ok(()) if std::mem::take(&mut is_failing) => {
+            Ok(()) if failure.take().is_some() => {
                 stderr_line!("reconnected; the backup is complete up to zxid {}", backup.changes.end.zxid)
             }
             Ok(()) => {}
             Err(CliError::NoServer(why)) => {
-                if !std::mem::replace(&mut is_failing, true) {
+                if failure.is_none_or(|reported: Instant| reported.elapsed() >= FAILURE_REPORT_INTERVAL) {
+                    failure = Some(Instant::now());
                     stderr_line!("no server can continue the backup: {why}; retrying");
                 }
             }
@@ -133,7 +148,7 @@ fn clean_up(dir: &Path) -> Result<bool, CliError> {
 
 struct ContinuousBackup<'a> {
     dir: &'a Path,
-    source: BackupSource<'a>,
+    source: BackupSource,
     changes: ChangesWriter,
     coverage: Coverage,
     retention: Retention,

@@ -1,7 +1,7 @@
 //! `falconer history` and `falconer diff`: changes below a path, with their authors and old values. Both replay a backup or the log
 //! that a running server retains, so an old value is exactly what the tree held at that transaction.
 //!
-//! Neither succeeds if a part of the requested period is missing.
+//! Neither succeeds if a part of the requested period is missing. Neither shows the nodes in which a restore uploads its backup.
 
 use super::admin_port::{CREDENTIAL_FLAGS, DEFAULT_TIMEOUT, HttpArguments};
 use super::archive::BackupArchive;
@@ -15,6 +15,7 @@ use crate::error::CliError;
 use crate::typed_flags::TypedFlags;
 use crate::{path, private_files};
 use clap::Args;
+use falconer_core::tree::replacement::PARTS;
 use falconer_core::tree::{NodeRef, TreeState, TreeView};
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::txn::{ArchivedOp, ArchivedTxn};
@@ -217,7 +218,7 @@ impl TxnReporter<'_> {
     }
 
     fn report_change(&mut self, change: &str, path: &str, new: Option<NodeValue<'_>>) -> Result<(), CliError> {
-        if !is_below(self.root, path) {
+        if !is_below(self.root, path) || is_below(PARTS, path) {
             return Ok(());
         }
         // The node is absent if this transaction creates it.
@@ -267,7 +268,7 @@ fn differences<'v>(
             paths.insert(node.path());
         });
     }
-    for path in &paths {
+    for path in paths.iter().filter(|path| !is_below(PARTS, path)) {
         let (old, new) = (before.find(path), after.find(path));
         let change = match (&old, &new) {
             (None, _) => Some("created"),

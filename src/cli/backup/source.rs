@@ -17,8 +17,9 @@ const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(64);
 /// The backup stops after this many consecutive attempts that reached only servers with another history.
 const FOREIGN_ATTEMPTS_MAX: u32 = 3;
 
-pub(super) struct BackupSource<'h> {
-    http: &'h HttpClient,
+pub(super) struct BackupSource {
+    /// Replaced when the TLS files change.
+    pub http: HttpClient,
     cluster: u128,
     /// The server that responded last.
     url: Option<String>,
@@ -26,8 +27,8 @@ pub(super) struct BackupSource<'h> {
     foreign_attempts: u32,
 }
 
-impl<'h> BackupSource<'h> {
-    pub(super) fn new(http: &'h HttpClient, cluster: u128) -> BackupSource<'h> {
+impl BackupSource {
+    pub(super) fn new(http: HttpClient, cluster: u128) -> BackupSource {
         BackupSource { http, cluster, url: None, stall_timeout: STALL_TIMEOUT_MIN, foreign_attempts: 0 }
     }
 

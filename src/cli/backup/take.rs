@@ -46,13 +46,15 @@ pub struct Backup {
 
 impl Backup {
     pub fn run(&self) -> Result<(), CliError> {
-        let http = self.server.open(&self.typed, if self.follow.is_some() { STATUS_TIMEOUT } else { DEFAULT_TIMEOUT })?;
+        let open = || self.server.open(&self.typed, if self.follow.is_some() { STATUS_TIMEOUT } else { DEFAULT_TIMEOUT });
+        let (mut tls_files, http) = (self.server.tls_files(), open()?);
+        let reopen = || (std::mem::replace(&mut tls_files, self.server.tls_files()) != tls_files).then(open);
         let mut out = CommandOutput::new(self.format.json, false);
         if !http.chroot().is_empty() {
             stderr_line!("a backup contains the whole tree, not only the chroot {}", http.chroot());
         }
         match &self.follow {
-            Some(dir) => follow::run(dir, &http, &self.follow_options, out),
+            Some(dir) => follow::run(dir, http, reopen, &self.follow_options, out),
             None => take(&http, self.file.as_ref().expect("clap requires FILE or --follow"), self.overwrite, &mut out),
         }
     }

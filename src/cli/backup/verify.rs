@@ -38,7 +38,7 @@ impl Verify {
             }
         }
         let archive = BackupArchive::open(&self.backup)?;
-        let mut faults: Vec<String> = archive.unreadable.iter().map(|base| base.error.clone()).collect();
+        let mut faults: Vec<String> = archive.unreadable.iter().map(|base| base.error.clone()).chain(archive.coverage_fault()).collect();
         for base in &archive.bases {
             let Some(path) = &base.path else { continue };
             let mut progress = ByteProgress::new("read", true);

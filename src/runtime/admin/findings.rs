@@ -215,6 +215,10 @@ impl FindingList {
             true => (Severity::Broken, ""),
             false => (Severity::Warning, " Until it is back, the ensemble tolerates one failure fewer."),
         };
+        if ["TLS", "certificate", "cipher"].iter().any(|word| why.contains(word)) {
+            let advice = "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.";
+            return self.add(severity, format!("{name} is running, but cannot be queried: {why}."), advice);
+        }
         self.add(severity, format!("{name} is not responding: {why}."), format!("Start it, or check its log for the cause.{rest}"));
     }
 

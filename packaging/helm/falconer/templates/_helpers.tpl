@@ -84,6 +84,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 ) -}}
 {{- $_ := set $settings "client.plaintext" .Values.tls.allowPlaintext -}}
 {{- end -}}
+{{- if (.Values.backup).enabled -}}
+{{- $_ := merge $settings (dict "admin.address" "0.0.0.0" "admin.https_only" true) -}}
+{{- end -}}
 {{- range list $fixed .Values.settings -}}
 {{- range $key, $value := . -}}
 {{- $_ := set $settings $key $value -}}

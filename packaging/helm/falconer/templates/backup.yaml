@@ -1,0 +1,133 @@
+{{- if (.Values.backup).enabled }}
+{{- if not .Values.tls.secretName }}
+{{- fail "backup.enabled needs tls.secretName, because the backup downloads all data from the admin port" }}
+{{- end }}
+{{- /* `helm upgrade --reuse-values` omits the values that the previous chart lacked. */}}
+{{- $backup := .Values.backup }}
+{{- $upload := $backup.upload | default dict }}
+{{- $name := printf "%s-backup" (include "falconer.name" .) }}
+{{- $selector := merge (dict "app.kubernetes.io/component" "backup") (include "falconer.releaseLabels" . | fromYaml) }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ merge (dict "helm.sh/resource-policy" "keep") (.Values.commonAnnotations | default dict) | toJson }}
+  labels:
+    {{- include "falconer.labels" . | nindent 4 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $backup.storageClassName }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests:
+      storage: {{ $backup.size | default "20Gi" | quote }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
+  labels:
+    {{- include "falconer.labels" . | nindent 4 }}
+spec:
+  replicas: 1
+  # Only one process can write to a backup.
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels: {{ toJson $selector }}
+  template:
+    metadata:
+      labels: {{ merge (dict) $selector (.Values.commonLabels | default dict) | toJson }}
+    spec:
+      {{- include "falconer.pod" . | nindent 6 }}
+      {{- with include "falconer.serviceAccountName" . }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      containers:
+        - name: backup
+          {{- include "falconer.container" . | nindent 10 }}
+          command:
+            - bash
+            - -c
+            - FALCONER_AUTH=digest:super:$(</run/falconer/secret/super-password) exec falconer backup "$@"
+            - backup.sh
+          args:
+            - --follow=/backup/data
+            - --keep={{ $backup.keep | default "7d" }}
+            - --every={{ $backup.every | default "1d" }}
+            - --metrics-address=0.0.0.0:7001
+          env:
+            - name: FALCONER_SERVER
+              value: {{ include "falconer.connectString" . }}
+            {{- include "falconer.tlsEnv" . | nindent 12 }}
+          ports:
+            - name: metrics
+              containerPort: 7001
+          resources: {{ $backup.resources | default dict | toJson }}
+          volumeMounts:
+            - name: backup
+              mountPath: /backup
+            {{- include "falconer.secretMounts" . | nindent 12 }}
+        {{- if $upload.remote }}
+        - name: upload
+          image: {{ $upload.image | default "rclone/rclone:1" | quote }}
+          securityContext: {{ (include "falconer.container" . | fromYaml).securityContext | toJson }}
+          # A failed upload restarts the container, which cluster monitoring reports.
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 0' TERM
+              until [ -e /backup/data/coverage.json ]; do sleep 1; done
+              while sh /scripts/upload.sh /backup/data "$1"; do
+                  sleep "$2" & wait
+              done
+              exit 1
+            - upload
+          args: [{{ quote $upload.remote }}, {{ $upload.intervalSeconds | default 300 | int | quote }}]
+          env:
+            - name: HOME
+              value: /tmp
+          {{- with $upload.secretName }}
+          envFrom:
+            - secretRef:
+                name: {{ quote . }}
+          {{- end }}
+          volumeMounts:
+            - name: backup
+              mountPath: /backup
+              readOnly: true
+            - name: scripts
+              mountPath: /scripts
+              readOnly: true
+            - name: tmp
+              mountPath: /tmp
+        {{- end }}
+      volumes:
+        - name: backup
+          persistentVolumeClaim:
+            claimName: {{ $name }}
+        {{- include "falconer.secretVolumes" . | nindent 8 }}
+        {{- if $upload.remote }}
+        - name: scripts
+          configMap:
+            name: {{ $name }}
+        - name: tmp
+          emptyDir: {}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  annotations: {{ toJson .Values.commonAnnotations }}
+  labels:
+    {{- include "falconer.labels" . | nindent 4 }}
+data:
+  upload.sh: {{ .Files.Get "files/upload.sh" | toJson }}
+        {{- end }}
+{{- end }}
