@@ -62,6 +62,6 @@ pub use probe::{EPOLL_COST, ProbeError, probe};
 pub use start::serve;
 #[doc(hidden)]
 pub use {
-    lifecycle::restart_with, preload::PreparedData, start::prepare_process, start::serve_and_notify, start::serve_full,
-    start::serve_prepared,
+    lifecycle::restart_with, os::sys::is_open_elsewhere, preload::PreparedData, start::prepare_process, start::serve_and_notify,
+    start::serve_full, start::serve_prepared,
 };

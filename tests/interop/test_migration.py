@@ -164,7 +164,7 @@ def test_a_failed_copy_leaves_no_file(make_server, tmp_path):
     finally:
         stop.set()
         writer.join()
-    assert "whole trees" in fails(path="/busy", code=2)
+    assert "/missing does not exist" in fails(path="/missing")
     assert "--no-acl" in fails("--no-acl", code=2)
     assert "--source-" in fails("--auth", AUTH, code=2)
     session.create("/hidden", acl=[(31, "digest", "other:hash")])

@@ -68,6 +68,11 @@ impl BaseSnapshot {
         Ok(BaseSnapshot { path: Some(path.into()), cluster: 0, position: LogPosition { zxid, chain: 0 }, converted: Some(records) })
     }
 
+    /// Whether `mirror --to-backup` wrote the file.
+    pub(super) fn is_migration(&self) -> bool {
+        self.cluster == 0 && self.path.is_some() && self.converted.is_none()
+    }
+
     /// Loads the tree and verifies all checksums. `progress` receives the number of bytes read.
     pub(super) fn load(&self, progress: impl FnMut(u64)) -> Result<TreeState, CliError> {
         let Some(path) = &self.path else { return Ok(TreeState::with_seed(true, hash_seed())) };

@@ -9,6 +9,7 @@ mod admin_port;
 mod archive;
 mod base;
 mod coverage;
+mod destination;
 mod discovery;
 mod endpoint;
 mod follow;
@@ -31,6 +32,7 @@ mod token;
 mod verify;
 
 pub(crate) use admin_port::AdminPort;
+pub(crate) use destination::write_request_bytes;
 pub(crate) use format::FileFormat;
 pub(crate) use history::{Diff, HistoryCommand};
 pub(crate) use http_client::HttpClient;

@@ -2,11 +2,11 @@
 
 use super::admin_port::{AdminPort, CREDENTIAL_FLAGS, choose_credentials};
 use super::archive::BackupArchive;
-use super::follow;
 use super::moment::{PointInTime, utc};
 use super::replay::BackupReplay;
 use super::subtree::{self, LiveRestoreOptions};
 use super::verify::with_restorable_ranges;
+use super::{destination, follow};
 use crate::connection::ConnectOptions;
 use crate::error::CliError;
 use crate::output::{CommandOutput, OutputFormat};
@@ -18,6 +18,7 @@ use falconer_core::pipeline::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
 use falconer_core::tree::TreeState;
 use falconer_core::tree::path::{CONFIG, hash};
 use falconer_runtime::config;
+use falconer_runtime::logging::stderr_line;
 use falconer_runtime::os::files::FileDisk;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::txn::{Change, Op};
@@ -104,19 +105,33 @@ impl Restore {
             to.close();
             return done;
         }
-        if self.everything { self.replace_everything(past, &mut out) } else { self.make_data_dir(past, &mut out) }
+        if self.everything {
+            self.replace_everything(past, &mut out)
+        } else {
+            self.make_data_dir(past, archive.newest().is_migration(), &mut out)
+        }
     }
 
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.to.timeout_s().into())
     }
 
-    fn make_data_dir(&self, past: BackupReplay, out: &mut CommandOutput) -> Result<(), CliError> {
+    fn make_data_dir(&self, past: BackupReplay, is_migration: bool, out: &mut CommandOutput) -> Result<(), CliError> {
         let settings = ServeFlags { data_dir: self.data_dir.clone(), id: self.id, ..ServeFlags::default() };
         let serve = Serve { config: self.config.clone(), settings };
-        let config = config::load(&serve.sources()).map_err(|error| CliError::Usage(error.to_string()))?.config;
+        let loaded = config::load_full(&serve.sources(), &Default::default()).map_err(|error| CliError::Usage(error.to_string()))?;
+        let config = &loaded.config;
         if config.ensemble.as_ref().map_or(self.id.is_some() && self.config.is_none(), |ensemble| ensemble.servers.len() > 1) {
             self.check_repeatable(&past)?;
+        }
+        destination::check_directories(config, self.config.is_some(), is_migration)?;
+        // A recovery from a backup must not be held up, and without a configuration file the settings are only a guess.
+        let misfits = destination::misfits(&past.state, &loaded);
+        if is_migration && self.config.is_some() && !misfits.is_empty() {
+            return Err(CliError::Usage(format!("clients could not write to this tree: {}. Nothing was changed", misfits.join("; "))));
+        }
+        for misfit in misfits {
+            stderr_line!("warning: the server's settings may not allow writes: {misfit}");
         }
         let disk = FileDisk::open(&config.data.dir, &config.data.log_dir).map_err(|error| CliError::Failed(error.to_string()))?;
         let (zxid, mut state) = (past.state.applied(), past.state);

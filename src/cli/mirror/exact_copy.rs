@@ -1,17 +1,18 @@
-//! A copy in memory of a server's whole tree with every `Stat`, read through the client protocol.
+//! A copy in memory of a subtree and its quotas with every `Stat`, read through the client protocol.
 //!
 //! A pass lists every node and reads those whose `Stat` has changed. Every write changes a `Stat`, so after a pass that finds no change,
-//! the copy is the state that the server had when that pass began.
+//! the copy is the state that the server had when that pass began. A quota's usage changes without its `Stat`, so every pass reads it.
 
 use super::endpoint::{MirrorEndpoint, MirrorRateLimiter};
-use super::keeper::KEEPER;
+use super::keeper::{KEEPER, is_keeper, retain_application_nodes};
 use crate::connection::WINDOW;
 use crate::error::CliError;
-use crate::path::{ROOT, child};
-use crate::transfer::READ_AT_ONCE;
-use crate::transfer::sequence::{counter, parent, suffix};
+use crate::path::{ROOT, child, join};
+use crate::transfer::sequence::{counter, parent, sequence_number, suffix, unwrapped_counter};
+use crate::transfer::{NodeParts, READ_AT_ONCE, read_nodes, stats};
 use crate::walk::SYSTEM;
 use falconer_core::tree::owner::NodeOwner;
+use falconer_core::tree::path::CONFIG;
 use falconer_core::zookeeper::{FileAcl, FileNode, ZkPersistedStat, ZkTree};
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
@@ -51,11 +52,11 @@ impl Pass {
 #[derive(Default)]
 pub(super) struct ExactCopy {
     nodes: HashMap<Box<str>, CopiedNode>,
-    /// Holds only the ACLs, until [`ExactCopy::into_tree`].
+    /// Holds only the ACLs, until [`ExactCopy::finish`].
     tree: ZkTree,
     pass: u32,
-    /// The `Stat` of `/keeper`, if the root lists it.
-    keeper: Option<Stat>,
+    /// Whether the last pass skipped ephemeral nodes.
+    has_ephemerals: bool,
 }
 
 impl ExactCopy {
@@ -63,34 +64,49 @@ impl ExactCopy {
         self.nodes.len()
     }
 
-    /// Makes one pass. After an error, another pass may follow.
-    pub(super) fn refresh(&mut self, server: &mut MirrorEndpoint, limiter: &mut MirrorRateLimiter) -> Result<Pass, CliError> {
+    /// Makes one pass, and tells `progress` the number of nodes listed so far. After an error, another pass may follow.
+    pub(super) fn refresh(
+        &mut self,
+        server: &mut MirrorEndpoint,
+        limiter: &mut MirrorRateLimiter,
+        mut progress: impl FnMut(usize) -> Result<(), CliError>,
+    ) -> Result<Pass, CliError> {
         server.reconnect()?;
         self.pass += 1;
-        let (mut pass, mut waiting) = (Pass::default(), vec![ROOT.to_owned()]);
+        let roots = roots(&server.top);
+        let (mut pass, mut waiting, mut listed) = (Pass::default(), roots.clone(), 0);
         while !waiting.is_empty() {
             let paths = waiting.split_off(waiting.len().saturating_sub(WINDOW));
             limiter.spend(paths.len())?;
+            progress(listed)?;
+            listed += paths.len();
             let requests: Vec<_> = paths.iter().map(|path| Request::GetChildren2 { path: path.as_str().into(), watch: false }).collect();
             let listings = server.connection.call_all(&requests)?;
             let (mut changed, mut stats) = (Vec::new(), Vec::new());
             for (path, listing) in paths.into_iter().zip(listings) {
                 if listing.reply().err == Code::NO_NODE {
-                    pass.note_change(&path);
+                    if !roots.contains(&path) {
+                        pass.note_change(&path);
+                    }
                     continue;
                 }
                 let listing = listing.checked(&path)?;
                 let (names, stat) = listing.reply().children_and_stat()?;
-                if path == KEEPER {
-                    self.keeper = Some(stat);
-                    continue;
+                let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
+                match path.as_str() {
+                    // No client has created it, so it is Keeper's own.
+                    KEEPER if stat.czxid == 0 => continue,
+                    KEEPER => retain_application_nodes(&mut names),
+                    _ => {}
                 }
-                waiting.extend(names.iter().map(|name| child(&path, name)).filter(|child| path != SYSTEM || child == QUOTAS));
+                waiting.extend(names.iter().map(|name| child(&path, name)).filter(|child| child != CONFIG));
                 match (NodeOwner::of(stat.ephemeral_owner), self.nodes.get_mut(path.as_str())) {
                     (NodeOwner::Session(_), _) => pass.ephemerals.extend((pass.ephemerals.len() < WINDOW).then_some(path)),
-                    (_, Some(node)) if node.stat == stat => node.pass = self.pass,
-                    _ => {
-                        pass.note_change(&path);
+                    (_, Some(node)) if node.stat == stat && !is_quota_usage(&path) => node.pass = self.pass,
+                    (_, known) => {
+                        if known.is_none_or(|node| node.stat != stat) {
+                            pass.note_change(&path);
+                        }
                         changed.push(path);
                         stats.push(stat);
                     }
@@ -99,11 +115,13 @@ impl ExactCopy {
             changed.chunks(READ_AT_ONCE).zip(stats.chunks(READ_AT_ONCE)).try_for_each(|(paths, stats)| self.read(server, paths, stats))?;
         }
         self.nodes.extract_if(|_, node| node.pass != self.pass).for_each(|(path, _)| pass.note_change(&path));
+        self.has_ephemerals = !pass.ephemerals.is_empty();
         Ok(pass)
     }
 
     fn read(&mut self, server: &mut MirrorEndpoint, paths: &[String], stats: &[Stat]) -> Result<(), CliError> {
-        for (node, &stat) in server.read(paths, true)?.into_iter().zip(stats) {
+        let (paths, parts) = (Vec::from_iter(paths.iter().map(String::as_str)), NodeParts { acl: true, types: server.reads_types });
+        for (node, &stat) in read_nodes(&mut server.connection, &paths, parts)?.into_iter().zip(stats) {
             let Some((entry, _)) = node else { continue };
             let mut list = Vec::new();
             if let Some(acl) = &entry.acl {
@@ -118,28 +136,70 @@ impl ExactCopy {
 
     /// Returns true for a Keeper whose data came from ZooKeeper. Keeper's converter drops the earlier deletions from each `cversion`,
     /// so [`counter`] is too low, and would issue a name again. The `cversion` itself is never too low.
-    fn is_converted_keeper(&self) -> bool {
+    fn is_converted_keeper(&self, has_quotas: bool) -> bool {
         let is_ahead = |path: &str| {
             let parent = parent(path).and_then(|parent| self.nodes.get(parent));
             let number = suffix(path).filter(|number| path.ends_with(&format!("-{number:010}")));
             parent.zip(number).is_some_and(|(parent, number)| (counter(&parent.stat)..parent.stat.cversion.max(0) as u32).contains(&number))
         };
-        self.keeper.is_some_and(|stat| stat.czxid == 0) && (self.nodes.contains_key(QUOTAS) || self.nodes.keys().any(|path| is_ahead(path)))
+        has_quotas || self.nodes.keys().any(|path| is_ahead(path))
     }
 
-    /// Returns the nodes as Falconer stores them, with the system nodes that the server lacks.
-    pub(super) fn into_tree(self) -> ZkTree {
-        let is_converted = self.is_converted_keeper();
+    /// Adds the ancestors of a subtree, and returns the nodes as Falconer stores them.
+    pub(super) fn finish(mut self, server: &mut MirrorEndpoint) -> Result<ZkTree, CliError> {
+        if !self.nodes.contains_key(server.top.as_str()) {
+            return Err(CliError::Failed(format!("{} does not exist, or is not a node that can be copied", server.name)));
+        }
+        let has_quotas = stats(&mut server.connection, &[QUOTAS.into()], false)?[0].is_some();
+        let is_keeper = is_keeper(server)?;
+        let is_converted = is_keeper && self.is_converted_keeper(has_quotas);
         if is_converted {
             stderr_line!("this Keeper's data was converted from ZooKeeper, which hides its sequence counters; they may skip numbers");
         }
-        if self.keeper.is_some_and(|stat| stat.czxid != 0) {
-            stderr_line!("{KEEPER} is left out, because ClickHouse reserves that path for the server");
+        let counters = self.wrapped_counters(is_keeper)?;
+        let mut ancestors = Vec::new();
+        for root in roots(&server.top).iter().filter(|root| self.nodes.contains_key(root.as_str())) {
+            ancestors.extend(std::iter::successors(parent(root), |path| parent(path)).map(String::from));
         }
-        let ExactCopy { nodes, mut tree, .. } = self;
+        for path in ancestors {
+            let path = [path];
+            let stat = stats(&mut server.connection, &path, false)?[0];
+            self.read(server, &path, stat.as_slice())?;
+            if !self.nodes.contains_key(path[0].as_str()) {
+                return Err(CliError::Failed(format!("{} was deleted during the copy", path[0])));
+            }
+        }
+        Ok(self.into_tree(is_converted, &counters))
+    }
+
+    /// Returns the true counters of the nodes whose `cversion` has wrapped.
+    fn wrapped_counters(&self, is_keeper: bool) -> Result<HashMap<String, u32>, CliError> {
+        let mut highest = HashMap::<&str, u64>::new();
+        for (parent, number) in self.nodes.keys().filter_map(|path| parent(path).zip(sequence_number(path))) {
+            highest.entry(parent).and_modify(|most| *most = number.max(*most)).or_insert(number);
+        }
+        let mut counters = HashMap::new();
+        for (path, number) in highest {
+            let Some(visible) = self.nodes.get(path).map(|node| counter(&node.stat)) else { continue };
+            let next = unwrapped_counter(visible, number, is_keeper);
+            let next = u32::try_from(next).ok().filter(|next| *next < u32::MAX).ok_or_else(|| {
+                CliError::Failed(format!("{path} has had about {next} children, but a sequence counter ends at 2^32. Nothing was saved"))
+            })?;
+            if next != visible {
+                stderr_line!("the cversion of {path} has wrapped; its sequence counter continues at {next}");
+                counters.insert(path.to_owned(), next);
+            }
+        }
+        Ok(counters)
+    }
+
+    /// Adds the system nodes that the copy lacks.
+    fn into_tree(self, is_converted: bool, counters: &HashMap<String, u32>) -> ZkTree {
+        let ExactCopy { nodes, mut tree, has_ephemerals, .. } = self;
         for (path, CopiedNode { stat, data, acl, owner, .. }) in nodes {
             let [czxid, mzxid, pzxid] = [stat.czxid, stat.mzxid, stat.pzxid].map(|zxid| zxid.max(0).into());
             let creates = (counter(&stat) as i32).max(if is_converted { stat.cversion } else { 0 });
+            let creates = counters.get(&*path).map_or(creates, |counter| *counter as i32);
             let Stat { ctime: ctime_ms, mtime: mtime_ms, version, aversion, .. } = stat;
             let stat = ZkPersistedStat { czxid, mzxid, pzxid, ctime_ms, mtime_ms, version, aversion, creates, owner: owner.raw() };
             tree.insert(&path, FileNode { data, acl, stat });
@@ -148,8 +208,20 @@ impl ExactCopy {
             tree.insert(path, FileNode { data: Some(Box::default()), acl: FileAcl::OPEN, stat: ZkPersistedStat::default() });
         }
         tree.add_config_node();
+        if has_ephemerals {
+            tree.recount_quotas();
+        }
         tree
     }
+}
+
+/// Returns the subtree at `top` and that of its quotas.
+fn roots(top: &str) -> Vec<String> {
+    std::iter::once(top.to_owned()).chain((top != ROOT).then(|| join(QUOTAS, top))).collect()
+}
+
+fn is_quota_usage(path: &str) -> bool {
+    path.starts_with(QUOTAS) && path.ends_with("/zookeeper_stats")
 }
 
 #[cfg(test)]
@@ -157,20 +229,21 @@ mod tests {
     use super::*;
 
     /// Returns the counter of a Keeper's `/log`, whose only child has `name`.
-    fn counter_of_log(cversion: i32, name: &str, others: &[&str]) -> i32 {
+    fn counter_of_log(cversion: i32, name: &str, has_quotas: bool) -> i32 {
         let node = |stat| CopiedNode { stat, data: None, acl: FileAcl::OPEN, owner: NodeOwner::None, pass: 0 };
-        let mut copy = ExactCopy { keeper: Some(Stat::default()), ..ExactCopy::default() };
+        let mut copy = ExactCopy::default();
         copy.nodes.insert("/log".into(), node(Stat { cversion, num_children: 1, ..Stat::default() }));
-        copy.nodes.extend(others.iter().chain([&&*child("/log", name)]).map(|&path| (path.into(), node(Stat::default()))));
-        copy.into_tree().node("/log").unwrap().stat.creates
+        copy.nodes.insert(child("/log", name).into(), node(Stat::default()));
+        let is_converted = copy.is_converted_keeper(has_quotas);
+        copy.into_tree(is_converted, &HashMap::new()).node("/log").unwrap().stat.creates
     }
 
     #[test]
     fn the_counter_of_a_converted_keeper_is_never_too_low() {
         // 100 creations and 99 deletions.
-        assert_eq!(counter_of_log(199, "log-0000000099", &[]), 100);
-        assert_eq!(counter_of_log(199, "hash_770000000150", &[]), 100);
-        assert_eq!(counter_of_log(100, "log-0000000099", &[]), 100);
-        assert_eq!(counter_of_log(100, "log-0000000003", &[QUOTAS]), 100);
+        assert_eq!(counter_of_log(199, "log-0000000099", false), 100);
+        assert_eq!(counter_of_log(199, "hash_770000000150", false), 100);
+        assert_eq!(counter_of_log(100, "log-0000000099", false), 100);
+        assert_eq!(counter_of_log(100, "log-0000000003", true), 100);
     }
 }

@@ -1,8 +1,11 @@
 //! What a mirror needs to know about ClickHouse and its Keeper.
 
+use super::endpoint::MirrorEndpoint;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::path::name;
+use crate::transfer::stats;
+use crate::walk::SYSTEM;
 use falconer_runtime::logging::stderr_line;
 use falconer_wire::code::Code;
 use falconer_wire::request::Request;
@@ -11,12 +14,29 @@ use std::sync::Once;
 /// The subtree in which Keeper describes itself. A copy would make ClickHouse use features that the target lacks.
 pub(super) const KEEPER: &str = "/keeper";
 
+/// The children of [`KEEPER`] by which clients recognize Keeper, and its other ones.
+const MARKS: [&str; 2] = ["api_version", "feature_flags"];
+const SETTINGS: [&str; 3] = ["availability_zone", "config", "max_request_size"];
+
+/// Removes the names that describe a server from the children of [`KEEPER`].
+pub(super) fn retain_application_nodes(names: &mut Vec<String>) {
+    if names.iter().any(|name| MARKS.contains(&&**name)) {
+        names.retain(|name| !MARKS.contains(&&**name) && !SETTINGS.contains(&&**name));
+    }
+}
+
 /// Returns true if [`KEEPER`] describes the server, and is not an application's node of that name.
 pub(super) fn has_system_nodes(server: &mut ClientConnection) -> Result<bool, CliError> {
     match server.call(&Request::GetChildren2 { path: KEEPER.into(), watch: false }, KEEPER) {
         Err(error) if error.is(Code::NO_NODE) || error.is(Code::NO_AUTH) => Ok(false),
-        listing => Ok(listing?.reply().children_and_stat()?.0.iter().any(|name| matches!(&**name, "api_version" | "feature_flags"))),
+        listing => Ok(listing?.reply().children_and_stat()?.0.iter().any(|name| MARKS.contains(&&**name))),
     }
+}
+
+/// Returns true if the server is Keeper: it has a built-in [`KEEPER`], or lacks the node that ZooKeeper and Falconer always have.
+pub(super) fn is_keeper(server: &mut MirrorEndpoint) -> Result<bool, CliError> {
+    let stats = stats(&mut server.connection, &[KEEPER.into(), SYSTEM.into()], false)?;
+    Ok(stats[0].is_some_and(|stat| stat.czxid == 0) || stats[1].is_none())
 }
 
 /// Warns once if `path` ends like ClickHouse's default root, or like a node that every replicated table has.

@@ -13,6 +13,7 @@ mod migration;
 mod records;
 mod report;
 mod task;
+mod verify;
 
 use crate::Exit;
 use crate::access::ClientSettings;
@@ -44,11 +45,11 @@ pub struct Mirror {
     /// Path of the copy, in the same form as SOURCE.
     #[arg(value_parser = path::place, required_unless_present = "to_backup")]
     target: Option<ServerPath>,
-    /// Copy the whole tree with every Stat into a backup file. Finishes when the source has stopped changing and, without --once, has no
+    /// Copy SOURCE with every Stat into a backup file. Finishes when the source has stopped changing and, without --once, has no
     /// ephemeral nodes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["target", "verify"])]
     to_backup: Option<PathBuf>,
-    /// Compare two whole trees with every Stat, change nothing, and fail if they differ.
+    /// Compare two ensembles with every Stat, change nothing, and fail if they differ or change meanwhile. Lists what it excludes.
     #[arg(long, conflicts_with_all = ["overwrite", "compare_every"])]
     verify: bool,
     /// Exit as soon as a comparison finds no differences.
@@ -138,7 +139,7 @@ impl Mirror {
             return migration::to_backup(self, file);
         }
         if self.verify {
-            return migration::verify(self);
+            return verify::run(self);
         }
         let mut task = MirrorTask::open(self)?;
         let done = if self.dry_run { task.show() } else { task.run() };

@@ -9,6 +9,27 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_PROGRESS: Duration = Duration::from_secs(2);
+
+/// Says when a long read should report its progress.
+pub(super) struct ProgressTimer {
+    due: Instant,
+}
+
+impl ProgressTimer {
+    pub(super) fn new() -> ProgressTimer {
+        ProgressTimer { due: Instant::now() + FIRST_PROGRESS }
+    }
+
+    pub(super) fn is_due(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = now >= self.due;
+        if is_due {
+            self.due = now + PROGRESS_INTERVAL;
+        }
+        is_due
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -46,6 +46,26 @@ pub(crate) fn suffix(path: &str) -> Option<u32> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
+/// Returns the number of a child that looks sequential: exactly ten digits at the end of its name.
+pub(crate) fn sequence_number(path: &str) -> Option<u64> {
+    let digits = &path[path.trim_end_matches(|c: char| c.is_ascii_digit()).len()..];
+    digits.parse().ok().filter(|_| digits.len() == SUFFIX_DIGITS)
+}
+
+/// Returns the true counter of a parent whose [`counter`] is `visible` and whose children reach the number `highest`.
+///
+/// `cversion` has 32 bits, so `visible` wraps at 2^31. A higher number may also be a timestamp or an id. It counts as a wrap if it lies
+/// just below a possible counter. Keeper's `cversion` also counts writes to children, so there any large `visible` is suspect.
+pub(crate) fn unwrapped_counter(visible: u32, highest: u64, is_keeper: bool) -> u64 {
+    const WRAP: u64 = 1 << 31;
+    const NEAR: u64 = 1000;
+    const LARGE: u64 = 1 << 20;
+    let visible = u64::from(visible);
+    let Some(ahead) = highest.checked_sub(visible) else { return visible };
+    let next = visible + (ahead / WRAP + 1) * WRAP;
+    if next - highest <= visible.max(NEAR) || is_keeper && visible >= LARGE && highest < WRAP { next } else { visible }
+}
+
 pub(crate) fn parent(path: &str) -> Option<&str> {
     let (parent, _) = path.rsplit_once('/').filter(|_| path != ROOT)?;
     Some(if parent.is_empty() { ROOT } else { parent })
@@ -159,6 +179,16 @@ impl CounterOptions {
 mod tests {
     use super::*;
     use falconer_wire::request::MultiOps;
+
+    #[test]
+    fn a_wrapped_counter_is_told_from_other_numbers() {
+        assert_eq!(unwrapped_counter(52_516_352, 2_199_999_999, false), 2_200_000_000);
+        assert_eq!(unwrapped_counter(0, (1 << 31) - 1, false), 1 << 31);
+        assert_eq!(unwrapped_counter(105_032_704, 4_399_999_999, false), 4_400_000_000);
+        assert!(unwrapped_counter(100_000_000, 1_499_999_999, true) > 1_499_999_999);
+        assert_eq!([2, 1_767_000_000, 4_155_550_123].map(|highest| unwrapped_counter(3, highest, true)), [3; 3]);
+        assert_eq!(["/a/log-0000000007", "/a/1_12345678901", "/a/7"].map(sequence_number), [Some(7), None, None]);
+    }
 
     #[test]
     fn the_size_of_a_step_matches_its_encoding() {

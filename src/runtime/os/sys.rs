@@ -214,12 +214,25 @@ pub(crate) fn drop_page_cache(file: &std::fs::File) -> io::Result<()> {
     }
 }
 
-/// Returns true if no other descriptor in any process has the file open, which is the condition for a write lease. Returns false where
-/// leases are unsupported.
+/// Returns true if no other descriptor in any process has the file open. Returns false where that is unknown.
 pub(crate) fn is_open_once(file: &std::fs::File) -> bool {
+    try_lease(file).is_ok()
+}
+
+/// Returns whether another process has the file open. Fails unless the caller owns the file or is root.
+#[doc(hidden)]
+pub fn is_open_elsewhere(path: &std::path::Path) -> io::Result<bool> {
+    match try_lease(&std::fs::File::open(path)?) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        result => result.map(|()| false),
+    }
+}
+
+/// Takes and releases a write lease, which the kernel grants only for a file's sole descriptor.
+fn try_lease(file: &std::fs::File) -> io::Result<()> {
     // SAFETY: a plain system call without pointers, on a descriptor that is open.
     let lease = |kind: i32| unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, kind) } == 0;
-    lease(libc::F_WRLCK) && lease(libc::F_UNLCK)
+    if lease(libc::F_WRLCK) && lease(libc::F_UNLCK) { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Returns the memory that all threads have freed to the system.
