@@ -206,3 +206,20 @@ def test_an_operator_scales_by_rewriting_the_server_list(replicas, operator):
 def test_keeper_config_lists_the_servers(replicas):
     alone = replicas.add().start()
     assert keeper_session(alone.port).get_data("/keeper/config")[0].decode() == f"server.0=127.0.0.1:{alone.peer_port};participant;1"
+
+
+@pytest.mark.time_limit(180)
+@namespaces.isolated
+def test_an_operator_shrinks_three_servers_to_one_by_rewriting_all_lists(replicas):
+    for number in range(3):
+        namespaces.add_address(f"10.9.0.{number + 1}")
+        replicas.add(operator="altinity", host=f"10.9.0.{number + 1}").with_secret()
+    keeper_session(keeper.scale(replicas).port).create("/kept")
+    first, *removed = replicas
+    for replica in replicas:
+        replica.set_servers([first])
+    wire.eventually(lambda: first.fields(b"mntr").get("zk_quorum_size", "1") == "1" and first.serves(), every_s=0.2)
+    for replica in removed:
+        assert "configuration reload failed" not in replica.log()
+        replica.terminate()
+    assert keeper_session(keeper.scale([first]).port).create("/kept/alone") == "/kept/alone"

@@ -225,7 +225,9 @@ impl KeeperKeys<'_> {
             check_host_names(&listed)?;
         }
         self.builder.extra.keeper.servers = listed.iter().map(|one| one.server.clone()).collect();
-        find_own(&listed, self.builder.config.server.id, "server_id")?;
+        if !self.builder.has_peers {
+            find_own(&listed, self.builder.config.server.id, "server_id")?;
+        }
         // The name of a server may be that of a proxy, such as a Kubernetes service.
         let hosts = self.root.take_all("interserver_listen_host");
         let is_unrestricted = hosts.is_empty() || hosts.iter().any(|host| is_wildcard(&host.text));
