@@ -124,14 +124,14 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_of_a_child_list_is_found() {
-        let mut state = tree();
-        let list = state.find("/a/b/c/d").unwrap().extra().unwrap().children.top;
-        let bytes = super::super::heap::bytes_mut(state.heap.words_mut(list));
-        let at = bytes.windows(4).position(|name| name == b"leaf").unwrap();
-        bytes[at] ^= 1;
-        assert_eq!((state.scrub(), verified_snapshot(state.publish())), (Err(TreeDamage::Index), Err(TreeDamage::Index)));
-        super::super::heap::bytes_mut(state.heap.words_mut(list))[at] = 0xff;
-        assert_eq!(state.scrub(), Err(TreeDamage::ChildList));
+        for (bit, damage) in [(1, TreeDamage::Index), (0x80, TreeDamage::ChildList)] {
+            let mut state = tree();
+            let list = state.find("/a/b/c/d").unwrap().extra().unwrap().children.top;
+            let bytes = super::super::heap::bytes_mut(state.heap.words_mut(list));
+            let at = bytes.windows(4).position(|name| name == b"leaf").unwrap();
+            bytes[at] ^= bit;
+            assert_eq!((state.scrub(), verified_snapshot(state.publish())), (Err(damage), Err(damage)));
+        }
     }
 
     #[test]

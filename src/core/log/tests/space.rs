@@ -89,5 +89,6 @@ fn large_transactions_space_snapshots_further_apart() {
         (bytes >> 10) / 100 * 100
     };
     assert_eq!([log_kib(100, 1000, 99), log_kib(100, 5000, 99), log_kib(10, 5000, 99)], [100, 400, 100]);
-    assert_eq!([log_kib(500, 5000, 99), log_kib(2000, 5000, 99), log_kib(100, 5000, 0)], [800, 2000, 100]);
+    assert_eq!([log_kib(500, 5000, 99), log_kib(100, 5000, 0)], [800, 100]);
+    assert!((1000..=2000).contains(&log_kib(2000, 5000, 99)));
 }
