@@ -3,9 +3,9 @@
 //!
 //! The virtual nodes appear in no child list, count, digest or snapshot, and a real node at the same path hides them.
 
-use crate::tree::path;
+use crate::tree::{TreeView, path};
 use falconer_wire::limits::{BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX, REMOVE_NODES_MAX};
-use falconer_wire::members::Member;
+use falconer_wire::members::{Member, Members};
 use falconer_wire::record::Stat;
 
 /// For clients that predate feature flags. It covers the features up to check-not-exists.
@@ -94,12 +94,15 @@ impl KeeperProfile {
     }
 
     /// Returns the data and Stat of the virtual node at `path`. The Stat is zero except for the data length.
-    pub(crate) fn read(&self, path: &str, frame_bytes_max: usize) -> Option<(Vec<u8>, Stat)> {
+    pub(crate) fn read(&self, path: &str, frame_bytes_max: usize, tree: &TreeView) -> Option<(Vec<u8>, Stat)> {
         let data: Vec<u8> = match VirtualNode::at(path)? {
             VirtualNode::FeatureFlags => self.features().iter().fold(0, |bits, (_, on)| bits << 1 | u16::from(*on)).to_be_bytes().into(),
             VirtualNode::ApiVersion => API_VERSION.into(),
             VirtualNode::MaxRequestSize => frame_bytes_max.to_string().into(),
-            VirtualNode::Config => config_text(self.servers.as_ref()?).into(),
+            VirtualNode::Config => {
+                let (configured, logged) = (self.servers.as_deref()?, tree.members().and_then(|text| Members::parse(text).ok()));
+                config_text(logged.as_ref().map_or(configured, Members::servers)).into()
+            }
             VirtualNode::AvailabilityZone => self.availability_zone.clone()?.into(),
         };
         let stat = Stat { data_length: data.len() as i32, ..Stat::default() };

@@ -223,3 +223,27 @@ def test_an_operator_shrinks_three_servers_to_one_by_rewriting_all_lists(replica
         assert "configuration reload failed" not in replica.log()
         replica.terminate()
     assert keeper_session(keeper.scale([first]).port).create("/kept/alone") == "/kept/alone"
+
+
+def test_keeper_config_follows_the_membership(replicas):
+    first = replicas.add().with_secret()
+    keeper.scale(replicas)
+    for _ in range(2):
+        replicas.add().with_secret()
+    keeper.scale(replicas)
+    expected = [f"server.{one.id}=127.0.0.1:{one.peer_port};participant;1" for one in replicas]
+    assert keeper_session(first.port).get_data("/keeper/config")[0].decode().split("\n") == expected
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "alone"])
+def test_a_clean_stop_ends_only_the_sessions_of_keepers_clients(replicas, role):
+    for _ in range(1 if role == "alone" else 3):
+        replicas.add().with_secret()
+    leader = keeper.scale(replicas)
+    stopped = next(one for one in replicas if (one is leader) == (role != "follower"))
+    clients = keeper_session(stopped.port), wire.open_session(stopped.port, timeout_ms=100_000)
+    for client, path in zip(clients, ("/clickhouse", "/resumable"), strict=True):
+        client.create(path, flags=wire.EPHEMERAL)
+    assert stopped.terminate()[0] == 0
+    witness = wire.open_session(stopped.start().port)
+    assert (bool(witness.exists("/clickhouse")), bool(witness.exists("/resumable"))) == (False, True)

@@ -301,7 +301,7 @@ impl<'a> ReadContext<'a> {
     }
 
     pub(super) fn virtual_node(&self, keeper: &KeeperProfile, path: &str) -> Result<(Vec<u8>, Stat), Code> {
-        keeper.read(path, self.bounds.frame_bytes_max).ok_or(Code::NO_NODE)
+        keeper.read(path, self.bounds.frame_bytes_max, self.state).ok_or(Code::NO_NODE)
     }
 
     /// Returns a node's data and Stat as clients see them. Until the ensemble has a logged membership, each server reports its configured

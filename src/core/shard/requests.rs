@@ -76,7 +76,7 @@ impl Shard {
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
-                self.close(conn);
+                self.dismiss(conn);
             }
             return;
         }
@@ -89,6 +89,19 @@ impl Shard {
             }
             Some(false) => self.actions.push(ShardAction::Resume(conn.id)),
             None => {}
+        }
+    }
+
+    /// Closes a connection at shutdown. ClickHouse never resumes a session and would wait for its ephemeral nodes, so its session ends too.
+    #[cold]
+    fn dismiss(&mut self, conn: &mut ClientConn) {
+        /// The xid with which ClickHouse closes a session.
+        const CLOSE_XID: i32 = i32::MAX;
+        // If the request fails, the next call closes the connection.
+        if std::mem::take(&mut conn.of_keeper) && conn.phase == ConnPhase::Open && !conn.is_read_only() && self.is_writable() {
+            self.submit(conn, CLOSE_XID, opcode::CLOSE_SESSION, &[], &[], cost::REQUEST);
+        } else {
+            self.close(conn);
         }
     }
 
