@@ -25,8 +25,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const READY_SLOTS: usize = 2;
 /// Without a free slot the log waits, so the next segment is zero-filled in steps this many times as large, which need fewer fsyncs.
 const URGENT_PREPARE_FACTOR: u64 = 32;
-/// Beyond `LogConfig::slots_for_peers`, lagging peers may retain this multiple of the snapshot's size: the log that grows while a learner
-/// fetches and loads it.
+/// Even beyond `LogConfig::slots_for_peers`, lagging peers may retain this multiple of the snapshot's size: the log that grows while a
+/// learner fetches and loads it.
 const PEER_LOG_FACTOR: u64 = 2;
 
 /// Delay before repeating a write that the server cannot continue without.
@@ -37,7 +37,7 @@ pub(super) const REPEAT_MS: u64 = 50;
 pub struct LogConfig {
     /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
     pub slots: u32,
-    /// Number of segments before the snapshot that lagging peers may retain, and more beside a large snapshot. See `Journal::retain`.
+    /// Maximum number of segment files when retaining batches for lagging peers. A large snapshot raises it. See `Journal::retain`.
     pub slots_for_peers: u32,
     /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
     pub slots_for_fallback: u32,
@@ -491,8 +491,8 @@ impl LogSpace {
         // Truncated slots become free only once a new segment starts, which itself needs one free slot.
         let few_before = |zxid| self.slots_before(zxid) == 0 || self.slots_before(zxid) + self.truncated.len() < READY_SLOTS;
         let (slots, kept) = (self.allocated_slots(), self.retained.map_or(self.floor(), |after| after.min(self.floor())));
-        let peer_slots = u64::from(self.config.slots_for_peers) + PEER_LOG_FACTOR * self.last_snapshot_bytes() / self.segment_bytes();
-        let for_peers = (self.obsolete_segments() as u64) < peer_slots && few_before(kept);
+        let peer_slots = PEER_LOG_FACTOR * self.last_snapshot_bytes() / self.segment_bytes();
+        let for_peers = (slots < self.config.slots_for_peers || (self.obsolete_segments() as u64) < peer_slots) && few_before(kept);
         let for_fallback = slots < self.config.slots_for_fallback && few_before(self.fallback());
         let for_history =
             slots < self.history.slots_max() && self.history.retained_from(self.history_starts(), now_ms).is_some_and(few_before);

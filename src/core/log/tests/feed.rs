@@ -137,7 +137,7 @@ fn reach(config: LogConfig, lags: bool) -> u32 {
     }
     let base = journal.log_base();
     assert_eq!(feed::read(&disk, &journal.reader_map(), base, usize::MAX).unwrap().last().unwrap().position(), ends[ends.len() - 1]);
-    assert!(journal.superblock().slots <= config.slots_for_peers + config.slots + 2, "within the budget");
+    assert!(journal.superblock().slots <= config.slots_for_peers.max(config.slots + 2), "within the budget");
     base.zxid.counter()
 }
 
