@@ -40,9 +40,9 @@ mod repair;
 #[doc(hidden)]
 pub mod resources;
 pub mod ring;
-mod service_manager;
 mod start;
 pub mod survey;
+mod systemd;
 mod thread_load;
 mod tls_layer;
 mod zk_learners;

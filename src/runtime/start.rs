@@ -254,7 +254,7 @@ impl RunningServer {
         let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(state));
         let queries = admin_server::handler::start(server.clone(), disk.clone(), introduction.clone(), &config)?;
-        crate::service_manager::start(server.clone())?;
+        crate::systemd::start(server.clone())?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (submit_ends, submits): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();
