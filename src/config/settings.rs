@@ -651,7 +651,7 @@ pub static SETTINGS: &[Setting] = &[
     number_setting(
         "feed.retention_mb",
         "",
-        "Size to which the change files may grow for `feed.retention_s`, in MiB.",
+        "Size to which the change files may grow for `feed.retention_s` or for a rebuild, in MiB.",
         (256, 640_000),
         |c, n| c.feed.retention_mb = n,
         |c| c.feed.retention_mb,

@@ -143,7 +143,8 @@ def test_any_one_change_at_any_moment_is_a_failure(make_server, old, source, tmp
 
         clean = Proxy(side)
         check(clean, 0)
-        name, path = list(CHANGES)[number % len(CHANGES)], rng.choice([path for path in paths if path.removeprefix("/zookeeper/quota").startswith(top)])
+        name = list(CHANGES)[number % len(CHANGES)]
+        path = rng.choice([path for path in paths if path.removeprefix("/zookeeper/quota").startswith(top)])
         # The last request that can observe anything is a sync. A run without a change may list again, so count up to the second one.
         syncs = [index for index, opcode in enumerate(clean.opcodes) if opcode == SYNC]
         moment = rng.choice([rng.randint(0, syncs[1]), syncs[1]])
