@@ -27,7 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 /// Opens a session without a chroot, because a copy keeps full paths, and the quotas of a subtree are outside it.
 pub(super) fn open(arguments: &Mirror, mut access: ClientSettings, path: &str) -> Result<MirrorEndpoint, CliError> {
     let (servers, chroot) = split_chroot(&access.server);
-    let (servers, top) = (servers.to_owned(), if chroot.is_empty() { path.to_owned() } else { join(&chroot, path) });
+    let (servers, top) = (servers.to_owned(), if chroot.is_empty() { path.to_owned() } else { join(chroot, path) });
     access.server = servers;
     let mut server = MirrorEndpoint::open(access, arguments.to.timeout_s(), &top)?;
     server.reads_types = reports_types(&server.connection)?;
