@@ -93,6 +93,7 @@ const LARGE: &[&str] = &[
     "plain:delays=1,timeouts=2,writes=1",
     "witnessed-rollback:timeouts=3,faults=1,writes=1",
     "protected-rollback:delays=1,faults=1",
+    "protected-rollback:timeouts=1,faults=1,writes=1",
 ];
 
 /// Each known bug of elections, commits and membership changes that is within reach, with the bounds above in which it is found.
@@ -112,7 +113,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("NewDiskNeverLeads", "protected-loss:faults=1"),
     ("NewListAloneCounts", "plain:faults=1,changes=1"),
     ("ReplacedDiskVotes", "loss:changes=1"),
-    ("RestartedServerVotesAtOnce", "protected-rollback:faults=1,writes=1"),
+    ("RestartedServerVotesAtOnce", "protected-rollback:timeouts=1,faults=1,writes=1"),
     ("RetiredDiskVotes", "return:faults=1"),
     ("SyncsByZxidAlone", "plain:faults=2,writes=1"),
     ("VotesByApplied", "plain:faults=2,writes=1"),
