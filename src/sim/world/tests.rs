@@ -52,6 +52,8 @@ const RAREST: &[&str] = &[
     "leadership transfer elected a different server",
     "leadership transferred because of a full disk",
     "learner disconnected for stalled acknowledgements",
+    "learner needs a second snapshot",
+    "log segment released for a snapshot",
     "local snapshot abandoned for a peer snapshot",
     "membership record truncated",
     "newest copy elected by all voters",
