@@ -234,18 +234,17 @@ fn save_base(
     cluster: Option<u128>,
     out: &mut CommandOutput,
 ) -> Result<(LogPosition, CoveredRange), CliError> {
-    let begin = Instant::now();
     confirm_current(server)?;
     let (file, base, verified) = download(server, &dir.join("new"), false)?;
     if cluster.is_some_and(|cluster| cluster != base.cluster) {
         return Err(CliError::NoServer(format!("{} sent a snapshot of another ensemble", server.url())));
     }
-    let path = dir.join(base_name(verified.zxid));
+    let (path, after_ms) = (dir.join(base_name(verified.zxid)), server.status()?.now_ms);
     publish(file, &path, true)?;
     out.result(&verified.record(&path), format_args!("{}: {} nodes as of zxid {}", path.display(), verified.nodes, verified.zxid))?;
     // The server took the snapshot at an unknown time in between. It has every earlier write, and no later one.
     let before = Observation { zxid: verified.zxid, time_ms: status.now_ms };
-    let after = Observation { time_ms: status.now_ms + begin.elapsed().as_millis() as i64, ..before };
+    let after = Observation { time_ms: after_ms, ..before };
     Ok((base.position, CoveredRange { first: after, last: before }))
 }
 
