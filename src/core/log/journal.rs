@@ -199,7 +199,8 @@ impl Journal {
         self.space.schedule.limit_payload(bytes);
     }
 
-    /// Reports the time, and the size of the tree, which is about that of its next snapshot.
+    /// Reports the time, and the size of the tree, which is about that of its next snapshot. Call after any [`Journal::tick`] that is due,
+    /// because a retry whose time has passed is no deadline any more.
     pub(crate) fn observe(&mut self, tree_bytes: u64, now_ms: u64) {
         self.space.set_tree_bytes(tree_bytes);
         self.now_ms = now_ms;

@@ -430,11 +430,11 @@ impl Pipeline {
 
     /// Writes the durability marker, updates log retention and starts a snapshot if one is due.
     fn maintain_log(&mut self, now: ClockReading) {
-        self.journal.observe(self.tree.memory_bytes().saturating_sub(self.tree.view().pinned_bytes()) as u64, now.ms);
         if self.journal.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now.ms) {
             self.journal.tick(now.ms, &mut self.journal_effects);
             self.drain_effects(now);
         }
+        self.journal.observe(self.tree.memory_bytes().saturating_sub(self.tree.view().pinned_bytes()) as u64, now.ms);
         if self.installing.is_some() {
             return;
         }
