@@ -471,7 +471,18 @@ impl LogSpace {
         if let Some(zxid) = self.remove.pop_front() {
             return Some(LogJob::RemoveSnapshot { zxid });
         }
-        self.release_slot().or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot()).flatten())
+        let freeing = self.release_slot().or_else(|| self.remove_oldest_snapshot());
+        freeing.or_else(|| self.wants_slot(now_ms).then(|| self.prepare_slot()).flatten())
+    }
+
+    /// Gives up an old snapshot before a needed segment or the next snapshot fails for lack of its space.
+    fn remove_oldest_snapshot(&mut self) -> Option<LogJob> {
+        let is_short = match self.available() < READY_SLOTS {
+            true => self.room.holds_snapshots && !self.room.fits(self.segment_bytes() - self.prepared, self.next_snapshot_bytes()),
+            false => self.starves_snapshots(),
+        };
+        let floor = self.floor();
+        self.snapshots.pop_front_if(|oldest| is_short && *oldest < floor).map(|zxid| LogJob::RemoveSnapshot { zxid })
     }
 
     /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can do without.

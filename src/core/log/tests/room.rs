@@ -95,6 +95,15 @@ fn the_log_grows_for_a_peer_only_into_what_the_snapshots_leave() {
 }
 
 #[test]
+fn old_snapshots_make_way_before_a_new_one_fails() {
+    for segments_max in 8..16 {
+        let mut server = SmallDisk::new(segments_max);
+        server.write(200);
+        assert_eq!(server.refusals, 0, "{segments_max} segments");
+    }
+}
+
+#[test]
 fn a_log_that_fills_the_disk_releases_segments_and_takes_them_back() {
     for restarts in [false, true] {
         let mut server = SmallDisk::new(99);
