@@ -481,8 +481,9 @@ impl LogSpace {
             true => self.room.holds_snapshots && !self.room.fits(self.segment_bytes() - self.prepared, self.next_snapshot_bytes()),
             false => self.starves_snapshots(),
         };
-        let floor = self.floor();
-        self.snapshots.pop_front_if(|oldest| is_short && *oldest < floor).map(|zxid| LogJob::RemoveSnapshot { zxid })
+        // A snapshot is overdue if the current one is corrupt, and an older one then holds the state.
+        let has_spare = self.snapshots.len() > 1 && !self.overdue;
+        self.snapshots.pop_front_if(|_| is_short && has_spare).map(|zxid| LogJob::RemoveSnapshot { zxid })
     }
 
     /// Gives up a blank slot or the oldest segment if a snapshot needs the space, and the log can do without.
