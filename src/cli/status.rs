@@ -7,13 +7,13 @@ use crate::output::{CommandOutput, print};
 use crate::table::aligned;
 use crate::tls_options::TlsOptions;
 use clap::Args;
-use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, findings, verdict};
+use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, verdict};
 use falconer_runtime::admin::membership;
+use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::admin::stop_check::check_stop;
-use falconer_runtime::link_survey::ask_links;
 use falconer_runtime::logging::{Escaped, stderr_line};
-use falconer_runtime::survey::{self, SurveyOptions, survey};
+use falconer_runtime::survey::{self, SurveyOptions};
 use falconer_wire::members::decode_optional_id;
 use serde_json::json;
 use std::fmt::Write as _;
@@ -65,13 +65,13 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     if arguments.ready {
         return ready(&addresses, &options);
     }
-    let found = survey(&addresses, &options);
-    let wrong = findings(&found.servers, &found.listed);
+    let found = survey::report(&addresses, &options);
+    let wrong = found.findings();
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));
-        format!("{}\n", Escaped(json!({ "state": state, "verdict": verdict, "findings": wrong, "servers": found.servers })))
+        format!("{}\n", Escaped(json!({ "state": state, "verdict": verdict, "findings": wrong, "servers": found.servers_json() })))
     } else {
-        page(&found.servers, &wrong, std::io::stdout().is_terminal())
+        page(&found, &wrong, std::io::stdout().is_terminal())
     };
     print(text, if wrong.iter().all(Finding::is_part_of_upgrade) { Exit::Clean } else { Exit::Failed })
 }
@@ -89,8 +89,8 @@ fn can_stop(id: Option<u16>, addresses: &[String], options: &SurveyOptions) -> E
         }
     };
     let check = |id| {
-        let servers = survey(addresses, options).servers;
-        check_stop(&servers, &ask_links(addresses, &servers, options), id)
+        let found = survey::report(addresses, options);
+        check_stop(&found.servers, &found.links(), id)
     };
     match id.and_then(check) {
         Ok(why) => print(format!("{}\n", Escaped(why)), Exit::Clean),
@@ -149,12 +149,14 @@ fn state(findings: &[Finding]) -> (&'static str, &'static str) {
     }
 }
 
-fn page(servers: &[SurveyedServer], wrong: &[Finding], colours: bool) -> String {
+fn page(report: &EnsembleReport, wrong: &[Finding], colours: bool) -> String {
+    let servers = &report.servers;
     let paint = |style: &str, text: &str| if colours { format!("{style}{}{PLAIN}", Escaped(text)) } else { Escaped(text).to_string() };
     let mut out = format!("{}\n", paint(&format!("{BOLD}{}", state(wrong).1), &verdict(servers, wrong)));
     let leader = servers.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads() && status.leads_for_ms > 0);
     if let Some(leader) = leader {
-        writeln!(out, "Server {} has been the leader for {}, epoch {}.", leader.id, span(leader.leads_for_ms), leader.epoch)
+        let preferred = report.preferred_leader().map_or(String::new(), |note| format!("; {}", Escaped(note)));
+        writeln!(out, "Server {} has been the leader for {}, epoch {}{preferred}.", leader.id, span(leader.leads_for_ms), leader.epoch)
             .expect("a string");
     }
     if let Some(status) = leader.or_else(|| servers.iter().find_map(|seen| seen.status.as_ref())) {
@@ -167,13 +169,30 @@ fn page(servers: &[SurveyedServer], wrong: &[Finding], colours: bool) -> String 
         writeln!(out, "{}", paint(FAINT, &sums)).expect("a string");
     }
     out.push('\n');
-    let head = ["SERVER", "ADDRESS", "ROLE", "BEHIND", "CLIENTS", "REQUESTS", "LOG P99", "DISK FREE", "MEMORY", "CERTIFICATE", "UP FOR"];
+    let head = [
+        "SERVER",
+        "ADDRESS",
+        "ROLE",
+        "PRIORITY",
+        "BEHIND",
+        "CLIENTS",
+        "REQUESTS",
+        "LOG P99",
+        "DISK FREE",
+        "MEMORY",
+        "CERTIFICATE",
+        "UP FOR",
+    ];
     let lists_server_0 = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.membership.starts_with("server.0="));
-    let rows = std::iter::once(head.map(str::to_owned)).chain(servers.iter().map(|seen| row(seen, leader, lists_server_0)));
-    // The certificate column appears only if a server uses TLS.
+    let rows = std::iter::once(head.map(str::to_owned))
+        .chain(servers.iter().map(|seen| row(seen, leader, report.priority(seen.id), lists_server_0)));
     let has_certificate = servers.iter().filter_map(|seen| seen.status.as_ref()).any(|status| status.certificate.is_some());
-    let is_shown = |column: usize| head[column] != "CERTIFICATE" || has_certificate;
-    let shown = |row: [String; 11]| row.into_iter().enumerate().filter_map(|(column, cell)| is_shown(column).then_some(cell)).collect();
+    let is_shown = |column: usize| match head[column] {
+        "CERTIFICATE" => has_certificate,
+        "PRIORITY" => report.has_priorities(),
+        _ => true,
+    };
+    let shown = |row: [String; 12]| row.into_iter().enumerate().filter_map(|(column, cell)| is_shown(column).then_some(cell)).collect();
     let rows: Vec<Vec<String>> = rows.map(shown).collect();
     for (number, line) in aligned(&rows).into_iter().enumerate() {
         writeln!(out, "{}", if number == 0 { paint(FAINT, &line) } else { line }).expect("a string");
@@ -190,11 +209,11 @@ fn is_from_srvr(status: &ServerStatus) -> bool {
     status.id == 0 && status.now_ms == 0
 }
 
-fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, lists_server_0: bool) -> [String; 11] {
+fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, priority: Option<u32>, lists_server_0: bool) -> [String; 12] {
     let id = if seen.id == 0 && !lists_server_0 { "-".into() } else { seen.id.to_string() };
     let none = || "-".to_owned();
     let Some(status) = &seen.status else {
-        let mut row = [(); 11].map(|()| none());
+        let mut row = [(); 12].map(|()| none());
         (row[0], row[1], row[2]) = (id, seen.address.clone(), if seen.is_unknown() { "unknown" } else { "no answer" }.into());
         return row;
     };
@@ -205,6 +224,7 @@ fn row(seen: &SurveyedServer, leader: Option<&ServerStatus>, lists_server_0: boo
         id,
         seen.address.clone(),
         if status.serving { status.mode.clone() } else { "not serving".into() },
+        priority.map_or_else(none, |priority| priority.to_string()),
         learner.map_or_else(none, behind),
         status.connections.to_string(),
         if is_from_srvr(status) { none() } else { format!("{per_second:.0}/s") },
@@ -266,7 +286,8 @@ mod tests {
         };
         let gone = SurveyedServer { id: 2, address: "zk2.example.com:2181".into(), status: None, error: Some("connection refused".into()) };
         let servers = [SurveyedServer { id: 1, address: "zk1:2181".into(), status: Some(status), error: None }, gone];
-        let text = page(&servers, &findings(&servers, &[]), false);
+        let report = EnsembleReport { servers: servers.into(), ..EnsembleReport::default() };
+        let text = page(&report, &report.findings(), false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[1], "Server 1 has been the leader for 1 min, epoch 4.");
         assert!(lines[2].starts_with("0 nodes with 0 KiB, 1 session, zxid 0x0"), "{text}");

@@ -48,9 +48,12 @@ pub(crate) fn rebuild(old: &FileDisk, found: &RecoveredLog, new: &Path) -> Resul
         std::fs::write(new.join("myid"), format!("{server}\n"))
             .map_err(|error| SurvivorError::System(format!("{}: {error}", new.display())))?;
     }
-    let others: Vec<&Member> = members.iter().flat_map(Members::servers).filter(|member| member.id != server).collect();
+    // An observer takes over from a lost site, so the two sites exchange their roles.
+    let is_standby = members.as_ref().and_then(|members| members.get(server)).is_some_and(|own| own.observer);
+    let others = members.iter().flat_map(Members::servers).filter(|member| member.id != server);
+    let others: Vec<Member> = others.map(|member| Member { observer: member.observer != is_standby, ..member.clone() }).collect();
     let install = install_commands(data_dir, log_dir, disk.dirs().0, &format!("replaced-{:x}", found.tail.zxid));
-    Ok(summary(server, found, found.missing().max(found.lost_writes(old)), new) + &next_steps(&install, &others))
+    Ok(summary(server, found, found.missing().max(found.lost_writes(old)), new) + &next_steps(&install, &others, is_standby))
 }
 
 /// Returns the id in the superblock, or else the one in `myid`.
@@ -103,18 +106,22 @@ fn quoted(path: &Path) -> String {
     shlex::try_quote(&path.to_string_lossy()).expect("an existing path contains no NUL byte").into_owned()
 }
 
-fn next_steps(install: &[String], others: &[&Member]) -> String {
+fn next_steps(install: &[String], others: &[Member], is_standby: bool) -> String {
+    let configuration =
+        if is_standby { "a server list in which the voters and observers are exchanged" } else { "its usual configuration" };
     let install = install.join(" &&\n       ");
     let mut steps = format!(
         "\n1. Move the new files into place. The old ones are kept.\n\n       {install}\n\n\
-         2. Start this server with its usual configuration."
+         2. Start this server with {configuration}."
     );
     if !others.is_empty() {
         let lines: Vec<String> = others.iter().map(|member| format!("'{}'", member.to_string().trim_start_matches("server."))).collect();
+        let (configuration, roles) =
+            if is_standby { ("the same list", "take their new roles") } else { ("their usual configuration", "become voters again") };
         steps += &format!(
             " It serves clients by itself.\n\
-             3. Start the other servers with their usual configuration and without their old data. To quarantine that data, create\n   \
-             a directory named `damaged` in the data directory first. The servers fetch the data and become voters again.\n\
+             3. Start the other servers with {configuration} and without their old data. To quarantine that data, create\n   \
+             a directory named `damaged` in the data directory first. The servers fetch the data and {roles}.\n\
              4. Only if reconfigEnabled is set, add them as the super user:\n\n       falconer members add {}",
             lines.join(" ")
         );

@@ -3,8 +3,10 @@
 use crate::Config;
 use crate::keeper::KeeperFiles;
 use falconer_core::keeper::{KeeperProfile, WriteRules};
+use falconer_core::zab::priority::DEFAULT_PRIORITY;
 use falconer_host::machine::Machine;
 use falconer_wire::members::Member;
+use std::collections::BTreeMap;
 
 /// The result of [`load_full`](super::load_full).
 #[derive(Clone, Debug)]
@@ -27,6 +29,7 @@ pub struct ExtraConfig {
     pub is_feed_enabled: bool,
     /// `threads.cpus`. 0: no limit.
     pub cpus: usize,
+    pub leader_priority: u32,
     pub keeper: KeeperConfig,
 }
 
@@ -41,6 +44,8 @@ pub struct KeeperConfig {
     pub metrics_path: String,
     /// The servers of `raft_configuration`, which a standalone server has nowhere else.
     pub(crate) servers: Vec<Member>,
+    /// The priorities that `raft_configuration` gives them.
+    pub(crate) priorities: BTreeMap<u16, u32>,
     /// Set if the configuration is in Keeper's format.
     pub files: Option<KeeperFiles>,
 }
@@ -55,9 +60,10 @@ impl Default for ExtraConfig {
             ready_path,
             metrics_path,
             servers: Vec::new(),
+            priorities: BTreeMap::new(),
             files: None,
         };
-        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, cpus: 0, keeper }
+        ExtraConfig { apply_threads: 1, has_log_limit: false, is_feed_enabled: true, cpus: 0, leader_priority: DEFAULT_PRIORITY, keeper }
     }
 }
 
@@ -74,6 +80,7 @@ impl KeeperConfig {
             rules: if self.enabled { WriteRules::keeper(config.client.frame_bytes_max) } else { WriteRules::default() },
             has_ttl_nodes: config.features.extended_types,
             availability_zone: self.availability_zone.clone(),
+            priorities: self.priorities.clone(),
             servers: self
                 .enabled
                 .then(|| config.ensemble.as_ref().map_or(self.servers.clone(), |listed| listed.members().servers().into())),

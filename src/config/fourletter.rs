@@ -5,7 +5,7 @@ use std::fmt;
 
 /// Every command with the right that it needs. The position is the command's bit in a [`Whitelist`]; the status commands have
 /// none and come last.
-pub const COMMANDS: [(&[u8; 4], Right); 27] = [
+pub const COMMANDS: [(&[u8; 4], Right); 29] = [
     (b"conf", Right::Status),
     (b"cons", Right::Status),
     (b"crst", Right::Reset),
@@ -31,6 +31,8 @@ pub const COMMANDS: [(&[u8; 4], Right); 27] = [
     (b"apiv", Right::Status),
     (b"ftfl", Right::Status),
     (b"lgif", Right::Status),
+    (b"rqld", Right::Operator),
+    (b"ydld", Right::Operator),
     (&STATUS, Right::Status),
     (&PEER_STATUS, Right::Status),
 ];
@@ -82,11 +84,12 @@ impl Whitelist {
         if let Whitelist::Some(bits) = self { Whitelist::Some(bits | 1 << bit) } else { Whitelist::All }
     }
 
-    /// Returns the whitelist that applies while clients must authenticate: `*` does not include the commands that print paths.
+    /// Returns the whitelist that applies while clients must authenticate: `*` does not include the commands that print paths
+    /// or move the leadership.
     #[doc(hidden)]
     pub fn with_enforced_authentication(self) -> Whitelist {
-        let without_paths = COMMANDS.iter().enumerate().filter(|(_, (_, right))| *right != Right::Paths).map(|(n, _)| 1 << n).sum();
-        if self == Whitelist::All { Whitelist::Some(without_paths) } else { self }
+        let harmless = COMMANDS.iter().enumerate().filter(|(_, (_, right))| !matches!(right, Right::Paths | Right::Operator));
+        if self == Whitelist::All { Whitelist::Some(harmless.map(|(n, _)| 1 << n).sum()) } else { self }
     }
 
     /// Returns true if the command is enabled.

@@ -18,6 +18,7 @@ pub enum Right {
     Read,
     /// A caller on the server's host that is not a browser. While authentication is enforced, it must also be an operator.
     Local,
+    /// An operator. For a four-letter command, a whitelist as for `Paths`.
     Operator,
     /// An operator, and `admin.snapshot_enabled`.
     Backup,

@@ -497,6 +497,11 @@ pub static SETTINGS: &[Setting] = &[
         |c| &mut c.replication.rollback_protection,
         |c| c.replication.rollback_protection,
     ),
+    extra_setting(
+        "replication.leader_priority",
+        "The leadership moves to the voter with the highest priority, once that voter has kept up for 10 s. 0: lead only until another voter can.",
+        SettingAccessor::Number { min: 0, max: i32::MAX as _, set: |c, n| c.leader_priority = n as u32, get: |c| c.leader_priority.into() },
+    ),
     tls_file! { "links" links.tls, certificate "ssl.quorum.keyStore.location" "Key store with the certificate chain and private key that this server presents to its peers. A zoo.cfg also needs `sslQuorum=true` or `portUnification=true`." },
     tls_file! { "links" links.tls, key "" "File with the private key, if `links.certificate` does not contain it." },
     password! { "links.password" links.tls.password, "ssl.quorum.keyStore.password" "Password of the key store and the private key. Never printed or logged." },

@@ -3,7 +3,7 @@
 import { ask, count, h, renew, span } from "./app.js";
 
 const UNKNOWN = "unknown";
-const COLUMNS = ["Server", "State", "Role", "Peer address", "Client address", "Zxid", "Replication lag", "Uptime", "Version"];
+const COLUMNS = ["Server", "State", "Role", "Priority", "Peer address", "Client address", "Zxid", "Replication lag", "Uptime", "Version"];
 
 /** Returns the entry for a server in the status of the server that replicates to it. */
 export function learnerOf(id, servers) {
@@ -42,6 +42,7 @@ function row(member, servers) {
     h("b", {}, member.id || member.peer_address ? `Server\u00a0${member.id}` : "This\u00a0server"),
     statePill(server, servers),
     member.is_observer ? "observer" : voter,
+    status?.priority?.toString() ?? (status ? "–" : UNKNOWN),
     h("span.mono", {}, member.peer_address ?? "none"),
     h("span.mono", {}, server.address || UNKNOWN),
     status?.loaded_percent === null ? h("span.mono", {}, zxid(status)) : UNKNOWN,
@@ -53,10 +54,11 @@ function row(member, servers) {
   return h("tr", {}, cells.map(cell));
 }
 
-function summary(members) {
+function summary(members, servers) {
   if (!members.length) return "This is a standalone server.";
   const voters = members.filter((member) => !member.is_observer).length;
-  return `Voters: ${voters}. Observers: ${members.length - voters}.`;
+  const preferred = servers.map(({ status }) => status?.preferred_leader).find(Boolean);
+  return `Voters: ${voters}. Observers: ${members.length - voters}.${preferred ? ` ${preferred.replace(/^s/, "S")}.` : ""}`;
 }
 
 export function members() {
@@ -69,7 +71,7 @@ export function members() {
     async refresh() {
       const { members, servers } = await ask("ensemble");
       const listed = members.length ? members : servers.map(({ id }) => ({ id }));
-      note.textContent = summary(members);
+      note.textContent = summary(members, servers);
       renew(rows, listed.map((member) => row(member, servers)));
       renew(errors, servers.filter(({ error }) => error).map(({ id, error }) => h("p", {}, `Server ${id}: ${error}`)));
     },

@@ -7,6 +7,7 @@ use crate::tree::{TreeView, path};
 use falconer_wire::limits::{BULK_NODES_MAX, EPHEMERALS_PER_SESSION_MAX, FRAME_BYTES_BASIC_MAX, MULTI_OPS_MAX, REMOVE_NODES_MAX};
 use falconer_wire::members::{Member, Members};
 use falconer_wire::record::Stat;
+use std::collections::BTreeMap;
 
 /// For clients that predate feature flags. It covers the features up to check-not-exists.
 pub const API_VERSION: &str = "3";
@@ -68,6 +69,8 @@ pub struct KeeperProfile {
     pub availability_zone: Option<String>,
     /// The configured servers, if this server stands in for Keeper.
     pub servers: Option<Vec<Member>>,
+    /// The leader priorities in Keeper's configuration, by server id.
+    pub priorities: BTreeMap<u16, u32>,
 }
 
 impl KeeperProfile {
@@ -101,7 +104,7 @@ impl KeeperProfile {
             VirtualNode::MaxRequestSize => frame_bytes_max.to_string().into(),
             VirtualNode::Config => {
                 let (configured, logged) = (self.servers.as_deref()?, tree.members().and_then(|text| Members::parse(text).ok()));
-                config_text(logged.as_ref().map_or(configured, Members::servers)).into()
+                config_text(logged.as_ref().map_or(configured, Members::servers), &self.priorities).into()
             }
             VirtualNode::AvailabilityZone => self.availability_zone.clone()?.into(),
         };
@@ -110,10 +113,10 @@ impl KeeperProfile {
     }
 }
 
-/// Formats a membership as Keeper does. The last field is the priority, which is the same for all servers.
-fn config_text(servers: &[Member]) -> String {
+/// Formats a membership as Keeper does. The last field is the priority.
+fn config_text(servers: &[Member], priorities: &BTreeMap<u16, u32>) -> String {
     let line = |Member { id, host, peer_port, observer, .. }: &Member| {
-        format!("server.{id}={host}:{peer_port};{};1", if *observer { "learner" } else { "participant" })
+        format!("server.{id}={host}:{peer_port};{};{}", if *observer { "learner" } else { "participant" }, priorities.get(id).unwrap_or(&1))
     };
     servers.iter().map(line).collect::<Vec<_>>().join("\n")
 }

@@ -3,6 +3,7 @@
 //! A core is woken through the caller's I/O ring if the caller has one, otherwise through its eventfd. Infrequent control messages go
 //! through its mailbox; requests and transactions use dedicated rings.
 
+use crate::admin::details::StatusDetails;
 use crate::admin::{ConnectionStats, ReplicationStats, ServerStats, StatsListings};
 use crate::audit::AuditLog;
 use crate::channel::mesh::SleepFlag;
@@ -117,6 +118,8 @@ pub(crate) enum PipelineMessage {
     PeerQuery(PeerQueryMessage),
     /// End this session if it is a local one of this server, and report whether it was.
     EndLocalSession(i64, oneshot::Sender<bool>),
+    /// Start a leadership transfer, and report whether it has begun.
+    MoveLeadership(falconer_core::zab::priority::LeadershipMove, mpsc::Sender<bool>),
     /// The server list of a reloaded configuration.
     ServerList(Members),
     /// A background task has finished.
@@ -164,6 +167,7 @@ pub(crate) struct CoreReport {
     pub members: Option<String>,
     /// Set by the pipeline core of an ensemble member.
     pub replication: Option<ReplicationStats>,
+    pub details: StatusDetails,
     /// Response latencies, indexed by operation, and write latencies, indexed by stage.
     pub times: Vec<LatencyHistogram>,
     pub stages: Vec<LatencyHistogram>,
@@ -405,7 +409,7 @@ pub(crate) enum FourLetterRequester {
     /// Another member, over an authenticated peer link. It needs no whitelist for `fourletter::OWN`. The callback receives the text.
     Peer(Box<dyn FnOnce(String) + Send>),
     /// An HTTP handler. It receives the stats.
-    Http(oneshot::Sender<Box<ServerStats>>),
+    Http(oneshot::Sender<Box<(ServerStats, StatusDetails)>>),
 }
 
 /// A four-letter command, which selects the action and the stats to collect.

@@ -168,6 +168,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
         node.set_write_rules(keeper.rules);
+        node.set_leader_priority(server.extra.leader_priority);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);
         let mut journal = Journal::new(&recovered, log_config(&config), seed);
         if server.extra.has_log_limit {

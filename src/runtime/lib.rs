@@ -26,8 +26,6 @@ mod event_loop;
 mod feed_archive;
 mod kerberos;
 mod lifecycle;
-#[doc(hidden)]
-pub mod link_survey;
 mod listeners;
 pub mod logging;
 mod membership_file;

@@ -2,9 +2,11 @@
 //! connected to. For Apache ZooKeeper, the status is limited to what `srvr` reports.
 
 use crate::admin::api::ServerResponses;
+use crate::admin::details::{FullStatus, StatusDetails};
 use crate::admin::findings::{STATUS_UNKNOWN, SurveyedServer};
 use crate::admin::fourletter::PEER_STATUS;
 use crate::admin::membership::{self, ListedServer};
+use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
 use crate::peer::queries::PeerResponse;
 use falconer_auth::tls::meaning;
@@ -40,33 +42,53 @@ pub struct Survey {
     pub listed: Vec<ListedServer>,
 }
 
+/// One server's result.
+type Response = (SurveyedServer, StatusDetails);
+type PeerStatuses = BTreeMap<u16, PeerResponse<FullStatus>>;
+
+impl Survey {
+    fn of(EnsembleReport { servers, listed, .. }: EnsembleReport) -> Survey {
+        Survey { servers, listed }
+    }
+}
+
 /// Queries the servers at `addresses`, and then the other members that they report.
 pub fn survey(addresses: &[String], survey_options: &SurveyOptions) -> Survey {
-    complete(in_parallel(addresses, |address| ask(0, address.clone(), survey_options)), survey_options)
+    Survey::of(report(addresses, survey_options))
+}
+
+/// Like [`survey`], with each server's details.
+#[doc(hidden)]
+pub fn report(addresses: &[String], options: &SurveyOptions) -> EnsembleReport {
+    complete_with(in_parallel(addresses, |address| ask(0, address.clone(), options)), options, |reporter| ask_peers(reporter, options))
 }
 
 /// Queries the members that are missing from `servers`.
 pub fn complete(servers: Vec<SurveyedServer>, survey_options: &SurveyOptions) -> Survey {
-    let ask_peers = |reporter: &SurveyedServer| {
-        let response = four_letters(&reporter.address, &PEER_STATUS, Instant::now() + survey_options.patience, survey_options).ok()?;
-        serde_json::from_str(&response).ok()
-    };
-    complete_with(servers, survey_options, ask_peers)
+    let responses = servers.into_iter().map(|seen| (seen, StatusDetails::default())).collect();
+    Survey::of(complete_with(responses, survey_options, |reporter| ask_peers(reporter, survey_options)))
 }
 
-/// Adds the members that are missing from `servers`. `ask_peers` returns the status of the peers that one of `servers` is connected to, or
+fn ask_peers(reporter: &SurveyedServer, options: &SurveyOptions) -> Option<PeerStatuses> {
+    serde_json::from_str(&four_letters(&reporter.address, &PEER_STATUS, Instant::now() + options.patience, options).ok()?).ok()
+}
+
+/// Adds the members that are missing from `responses`. `ask_peers` returns the status of the peers that one of them is connected to, or
 /// `None` if that server cannot tell. The remaining members are queried at their client ports.
 pub(crate) fn complete_with(
-    mut servers: Vec<SurveyedServer>,
+    mut responses: Vec<Response>,
     survey_options: &SurveyOptions,
-    ask_peers: impl FnOnce(&SurveyedServer) -> Option<BTreeMap<u16, PeerResponse<ServerStatus>>>,
-) -> Survey {
-    let members = servers.iter().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
-    let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else { return Survey { servers, listed: Vec::new() } };
+    ask_peers: impl FnOnce(&SurveyedServer) -> Option<PeerStatuses>,
+) -> EnsembleReport {
+    let servers = || responses.iter().map(|(seen, _)| seen);
+    let members = servers().filter_map(|seen| Some((seen, seen.status.as_ref()?))).filter(|(_, status)| !status.membership.is_empty());
+    let Some((reporter, status)) = members.min_by_key(|(_, status)| !status.serving) else {
+        return EnsembleReport::new(responses, Vec::new());
+    };
     let (listed, port, via) = (membership::servers(&status.membership), port_of(&reporter.address), reporter.id);
     // A server that has reported its id is not queried again, even if it was reached at another address.
     let missing: Vec<&ListedServer> =
-        listed.iter().filter(|server| servers.iter().all(|seen| seen.id != server.id || seen.status.is_none())).collect();
+        listed.iter().filter(|server| servers().all(|seen| seen.id != server.id || seen.status.is_none())).collect();
     let peers = if missing.is_empty() { None } else { ask_peers(reporter) };
     let reporter_address = listed.iter().find(|server| server.id == via).map(|server| client_address(server, port));
     let survey_one = |server: &ListedServer| {
@@ -74,14 +96,16 @@ pub(crate) fn complete_with(
         // `None` if the reporter cannot tell, and `Some(None)` if it has no link to the server.
         let over_link = peers.as_ref().map(|peers| peers.get(&id).cloned());
         let error = match over_link {
-            Some(Some(PeerResponse::Value(status))) => {
+            Some(Some(PeerResponse::Value(FullStatus { status, details }))) => {
                 let address = client_address(server, status.client_port.filter(|_| survey_options.tls.is_none()).unwrap_or(port));
-                return SurveyedServer { id, address, status: Some(status), error: None };
+                return (SurveyedServer { id, address, status: Some(status), error: None }, details);
             }
             Some(Some(PeerResponse::Failed(error))) => error,
             _ => match (ask(id, address.clone(), survey_options), server.client_address.is_some()) {
-                (seen, _) if seen.id == id && seen.status.is_some() => return seen,
-                (SurveyedServer { error: Some(error), .. }, is_listed) if over_link == Some(None) || over_link.is_none() && is_listed => {
+                ((seen, details), _) if seen.id == id && seen.status.is_some() => return (seen, details),
+                ((SurveyedServer { error: Some(error), .. }, _), is_listed)
+                    if over_link == Some(None) || over_link.is_none() && is_listed =>
+                {
                     error
                 }
                 _ if over_link == Some(None) => format!("not connected to server {via}"),
@@ -90,15 +114,16 @@ pub(crate) fn complete_with(
         };
         // The guessed client address may be that of another server on the same host.
         let is_taken = server.client_address.is_none() && Some(&address) == reporter_address.as_ref();
-        SurveyedServer { id, address: if is_taken { server.peer_address.clone() } else { address }, status: None, error: Some(error) }
+        let address = if is_taken { server.peer_address.clone() } else { address };
+        (SurveyedServer { id, address, status: None, error: Some(error) }, StatusDetails::default())
     };
     let others = in_parallel(missing, survey_one);
     // A member that did not respond at the given address is in `others`.
-    servers.retain(|seen| seen.status.is_some());
-    servers.extend(others);
-    servers.sort_by_key(|seen| seen.id);
-    servers.dedup_by_key(|seen| seen.id);
-    Survey { servers, listed }
+    responses.retain(|(seen, _)| seen.status.is_some());
+    responses.extend(others);
+    responses.sort_by_key(|(seen, _)| seen.id);
+    responses.dedup_by_key(|(seen, _)| seen.id);
+    EnsembleReport::new(responses, listed)
 }
 
 /// Sends a four-letter command to the client port of every member except `own`, and returns the JSON responses by server id. `question` is
@@ -153,14 +178,11 @@ pub fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(CLIENT_PORT)
 }
 
-fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> SurveyedServer {
-    let answer = status(&address, survey_options);
-    let (status, error) = match answer {
-        Ok(status) => (Some(status), None),
-        Err(error) => (None, Some(describe_error(&error))),
-    };
-    let id = status.as_ref().map_or(id, |status| status.id);
-    SurveyedServer { id, address, status, error }
+fn ask(id: u16, address: String, survey_options: &SurveyOptions) -> Response {
+    match full_status(&address, survey_options) {
+        Ok(FullStatus { status, details }) => (SurveyedServer { id: status.id, address, status: Some(status), error: None }, details),
+        Err(error) => (SurveyedServer { id, address, status: None, error: Some(describe_error(&error)) }, StatusDetails::default()),
+    }
 }
 
 #[doc(hidden)]
@@ -177,6 +199,10 @@ pub fn describe_error(error: &io::Error) -> String {
 
 #[doc(hidden)]
 pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<ServerStatus> {
+    full_status(address, survey_options).map(|full| full.status)
+}
+
+fn full_status(address: &str, survey_options: &SurveyOptions) -> io::Result<FullStatus> {
     let deadline = Instant::now() + survey_options.patience;
     let own = four_letters(address, b"stts", deadline, survey_options)?;
     if let Ok(status) = serde_json::from_str(&own) {
@@ -184,6 +210,7 @@ pub fn status(address: &str, survey_options: &SurveyOptions) -> io::Result<Serve
     }
     let theirs = four_letters(address, b"srvr", deadline, survey_options)?;
     ServerStatus::of_srvr(&theirs)
+        .map(|status| FullStatus { status, details: StatusDetails::default() })
         .ok_or_else(|| io::Error::other(theirs.lines().next().unwrap_or("the server closed the connection").to_owned()))
 }
 

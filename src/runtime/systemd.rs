@@ -49,5 +49,5 @@ fn query_stats(server: &ServerShared) -> ServerStats {
     let (asker, stats) = tokio::sync::oneshot::channel();
     let request = FourLetterRequest { asker: FourLetterRequester::Http(asker), word: *b"srvr", argument: Box::default() };
     server.admin_thread.get().and_then(|thread| thread.send(request).ok()).expect("the admin thread runs until the process exits");
-    *stats.blocking_recv().expect("every stats request gets a response")
+    stats.blocking_recv().expect("every stats request gets a response").0
 }

@@ -124,6 +124,8 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("MinorityKeepsServing", "a server keeps serving although a quorum has a different digest"),
     ("ComparesDifferentZxids", "a server reports its current digest instead of the one at the requested zxid"),
     ("CorruptServerAlwaysQuarantines", "a corrupt server quarantines its files although the others need them"),
+    ("IgnoresPriorities", "a leader keeps the leadership although a voter has a higher priority"),
+    ("TransfersBetweenEquals", "voters with the same priority pass the leadership around"),
 ];
 
 /// Mutants that few seeds detect, each with a seed that does, where the first search starts. A change to the server can invalidate a seed;
@@ -217,4 +219,6 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("MinorityKeepsServing", 3),
     ("ComparesDifferentZxids", 3),
     ("CorruptServerAlwaysQuarantines", 38),
+    ("IgnoresPriorities", 11),
+    ("TransfersBetweenEquals", 11),
 ];

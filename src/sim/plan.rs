@@ -85,6 +85,7 @@ pub enum SimFault {
     /// The machine loses power and one of its log files.
     LoseLog { server: u16, pick: u32 },
     /// The wall clock jumps. Only `Stat` times and behaviour that depends on them may change.
+    /// With a step of 0, the servers instead have leader priorities for the whole run.
     ClockStep { server: u16, by_ms: i64 },
     /// An observer sends faulty messages to all servers, in addition to its real ones.
     Lie { server: u16, for_ms: u64 },
@@ -200,6 +201,8 @@ pub struct SimPlan {
 
 /// Number of fault kinds that are drawn independently.
 const KINDS: usize = 21;
+/// The seeds with this remainder by 16 have leader priorities.
+const PRIORITY_SEEDS: u64 = 11;
 
 impl SimPlan {
     /// Derives the plan of a seed. Favours small ensembles and dense faults, which find the most bugs.
@@ -290,6 +293,10 @@ impl SimPlan {
         // The visitor compares with the commits, which do not include the state that `recover` writes.
         let is_replicated = plan.voters > 1 && plan.story != Some(Scenario::LostMajority);
         plan.read_only = is_plain && is_replicated && SimRng::new(seed ^ 0x4ead).chance(12);
+        // These scenarios forbid or time a change of leader.
+        if seed % 16 == PRIORITY_SEEDS && plan.voters > 1 && !plan.has_sustained_slowness() && plan.story != Some(Scenario::Flapping) {
+            plan.faults.insert(0, (0, SimFault::ClockStep { server: 1, by_ms: 0 }));
+        }
         plan
     }
 
@@ -310,6 +317,12 @@ impl SimPlan {
     /// Returns the server whose tree has a low limit.
     pub(crate) fn limited_server(&self) -> Option<u16> {
         self.faults.iter().find_map(|(_, fault)| if let SimFault::Shortage { server, for_ms: 0 } = fault { Some(*server) } else { None })
+    }
+
+    /// Returns the leader priority of `server`, if the run has priorities.
+    pub(crate) fn priority(&self, server: u16) -> Option<u32> {
+        let has_priorities = self.faults.iter().any(|(_, fault)| matches!(fault, SimFault::ClockStep { by_ms: 0, .. }));
+        has_priorities.then(|| SimRng::new(self.seed ^ 0x9410 ^ u64::from(server) << 32).below(4) as u32)
     }
 
     fn roll_faults(&mut self, rng: &mut SimRng) {

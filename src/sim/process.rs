@@ -67,6 +67,7 @@ pub struct ProcessSettings {
     pub linearizable_reads: bool,
     pub local_sessions: bool,
     pub(crate) read_only: bool,
+    pub(crate) priority: Option<u32>,
     /// See [`ZabConfig::relays`].
     pub relays: bool,
     /// Uses very small queue limits.
@@ -285,7 +286,8 @@ impl SimProcess {
         };
         let thread = |lane| (lane, SimThread { tasks: VecDeque::new(), busy: false, worker: LaneWorker::new(disk.clone()) });
         let known = tree.view().members().and_then(|text| Members::parse(text).ok());
-        let node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
+        let mut node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
+        settings.priority.into_iter().for_each(|priority| node.set_leader_priority(priority));
         let medium = (journal.durable(), journal.superblock().promise().epoch);
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
         let checks = IntegrityConfig { scrub_interval_ms: if settings.scrubs { SCRUB_INTERVAL_MS } else { 0 }, was_reloaded: false };

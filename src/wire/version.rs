@@ -27,6 +27,9 @@ pub const LARGE_TRANSACTIONS: u16 = 4;
 /// ensemble adopts it. It includes all earlier versions.
 #[doc(hidden)]
 pub const SNAPSHOT_WINDOW: u16 = 5;
+/// Advertised by releases that read announcements of leader priorities.
+#[doc(hidden)]
+pub const PRIORITIES: u16 = 5;
 
 /// Returns the newest version up to `version` that an ensemble can use.
 pub fn usable_up_to(version: u16) -> u16 {

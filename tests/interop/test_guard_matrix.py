@@ -256,7 +256,7 @@ def test_command_needs_the_whitelist_even_from_loopback(default, command, right)
 @pytest.mark.parametrize(("command", "right"), COMMANDS)
 def test_command_with_enforced_authentication(enforced, command, right):
     response = send(enforced, command)
-    assert ("not in the whitelist" in response) == (right == "Paths")
+    assert ("not in the whitelist" in response) == (right in ("Paths", "Operator"))
     assert not reveals(response.encode(), b"vault")
 
 

@@ -47,7 +47,7 @@ enum MembersAction {
     Promote,
     /// Turn voters into observers.
     Demote,
-    /// Transfer leadership to a server.
+    /// Transfer leadership to a server. It keeps the leadership even if another has a higher priority.
     Lead,
 }
 
@@ -75,6 +75,7 @@ struct MemberRow<'a> {
     id: u16,
     role: &'a str,
     leads: bool,
+    priority: Option<u32>,
     address: Option<String>,
     clients: Option<String>,
     version: Option<&'a str>,
@@ -127,7 +128,9 @@ impl MembersCommand {
                 Err(error) => return Err(explained(error)),
             }
         }
-        Err(CliError::Failed(format!("cannot transfer leadership to server {id}: it is down, has not caught up, or its disk is full")))
+        Err(CliError::Failed(format!(
+            "cannot transfer leadership to server {id}: it is down, has not caught up, has priority 0, or its disk is full"
+        )))
     }
 
     /// Computes the new membership.
@@ -236,9 +239,10 @@ pub(super) fn clients(server: &Member) -> Option<String> {
 
 /// Prints the membership with the status of each member.
 pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) -> Result<(), CliError> {
-    let found = to.survey(STATUS_TIMEOUT).servers;
+    let report = to.report(STATUS_TIMEOUT);
+    let found = &report.servers;
     let leader = found.iter().filter_map(|seen| seen.status.as_ref()).find(|status| status.leads());
-    let head = ["SERVER", "ROLE", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK FREE", "HEALTH"];
+    let head = ["SERVER", "ROLE", "PRIORITY", "ADDRESS", "CLIENTS", "VERSION", "BEHIND", "DISK FREE", "HEALTH"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     for server in list.servers() {
         let silent = || SurveyedServer { id: server.id, address: String::new(), status: None, error: None };
@@ -249,6 +253,7 @@ pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) 
             id: server.id,
             role: if server.observer { "observer" } else { "voter" },
             leads: leader.is_some_and(|leader| leader.id == server.id),
+            priority: report.priority(server.id),
             address: Some(format!("{}:{}", server.host, server.peer_port)),
             clients: clients(server),
             version: seen.status.as_ref().map(|status| status.version.as_str()),
@@ -274,6 +279,10 @@ pub(super) fn show(list: &List, to: &ClientConnection, out: &mut CommandOutput) 
         };
         if out.json { out.record(&unlisted)? } else { rows.push(row(unlisted, Some(learner), None)) }
     }
+    if !report.has_priorities() {
+        let column = head.iter().position(|name| *name == "PRIORITY").expect("the column exists");
+        rows.iter_mut().for_each(|row| drop(row.remove(column)));
+    }
     if !out.json {
         aligned(&rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     }
@@ -285,6 +294,7 @@ fn row(listed: MemberRow<'_>, learner: Option<&LearnerStatus>, disk: Option<&Dis
     vec![
         listed.id.to_string(),
         if listed.leads { "leader".into() } else { listed.role.into() },
+        listed.priority.map_or_else(none, |priority| priority.to_string()),
         listed.address.unwrap_or_else(none),
         listed.clients.unwrap_or_else(none),
         listed.version.map_or_else(none, version::short),

@@ -15,7 +15,8 @@ use driver::{CallId, ReaderMessage, SessionDriver};
 use falconer_client::address::split_chroot;
 use falconer_client::blocking::dial::{CLOSE_TIMEOUT, Dialer};
 use falconer_client::{ClientReply, PendingRequest};
-use falconer_runtime::survey::{Survey, SurveyOptions, survey};
+use falconer_runtime::admin::report::EnsembleReport;
+use falconer_runtime::survey::{Survey, SurveyOptions, report};
 use falconer_wire::code::Code;
 use falconer_wire::extension::{ChildrenPageRequest, ExtensionRequest};
 use falconer_wire::limits::FRAME_BYTES_MAX;
@@ -120,8 +121,13 @@ impl ClientConnection {
 
     /// Queries the status of the servers in `--server` and of the other members that they list.
     pub fn survey(&self, timeout: Duration) -> Survey {
+        let EnsembleReport { servers, listed, .. } = self.report(timeout);
+        Survey { servers, listed }
+    }
+
+    pub(crate) fn report(&self, timeout: Duration) -> EnsembleReport {
         let Dialer { servers, tls, .. } = &self.driver.dialer;
-        survey(servers, &SurveyOptions { patience: timeout, tls: tls.clone() })
+        report(servers, &SurveyOptions { patience: timeout, tls: tls.clone() })
     }
 
     pub(crate) fn access(&self) -> &ClientSettings {

@@ -207,12 +207,22 @@ impl KeeperKeys<'_> {
     }
 
     fn apply_servers(&mut self) -> Result<(), ConfigError> {
-        let (mut listed, mut followers) = (Vec::new(), 0);
+        let (mut listed, mut followers, mut priorities) = (Vec::new(), 0, Vec::new());
         let raft = self.root.child_mut("keeper_server").and_then(|server| server.child_mut("raft_configuration"));
         for server in raft.into_iter().flat_map(|raft| &mut raft.children).filter(|child| child.name.starts_with("server")) {
             let starts_as_follower = server.child_mut("start_as_follower").map_or(Ok(false), |element| element.as_bool())?;
             followers += usize::from(starts_as_follower);
-            listed.push(member(server)?);
+            let one = member(server)?;
+            // A value that Keeper would not accept stays in the tree, and is reported as having no effect.
+            let priority = server.child_mut("priority").and_then(|element| element.text.parse::<i32>().ok()?.try_into().ok());
+            priorities.extend(priority.and_then(|priority: u32| Some((one.server.id, priority, server.take("priority")?))));
+            listed.push(one);
+        }
+        for (id, priority, source) in priorities {
+            self.builder.extra.keeper.priorities.insert(id, priority);
+            if id == self.builder.config.server.id {
+                self.set("replication.leader_priority", &priority.to_string(), &source)?;
+            }
         }
         if listed.is_empty() {
             return Err(self.incomplete("keeper_server.raft_configuration lists no server"));

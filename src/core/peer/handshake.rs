@@ -188,6 +188,14 @@ impl PeerHandshake {
         self.theirs.as_ref().map(|(theirs, _)| theirs.server)
     }
 
+    /// Returns the refusal that is due if both servers have data, and the peer's Hello claims another cluster.
+    #[doc(hidden)]
+    pub fn cluster_mismatch(&self) -> Option<HandshakeRefusal> {
+        let (peer, _) = self.theirs.as_ref()?;
+        let differs = peer.has_history && self.me.has_history && peer.cluster != self.me.cluster;
+        differs.then_some(HandshakeRefusal::Cluster { ours: self.me.cluster, theirs: peer.cluster })
+    }
+
     /// Consumes at most [`PeerHandshake::wanted`] bytes and appends any response, including a refusal, to `out`.
     pub fn receive(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<HandshakeOutcome>, HandshakeRefusal> {
         assert!(bytes.len() <= self.wanted(), "the caller reads at most `wanted` bytes");
@@ -278,9 +286,10 @@ impl PeerHandshake {
         }
     }
 
-    /// Returns true if `from` is unknown and unknown ids are accepted.
+    /// Returns true if `from` is unknown and may continue. One of another cluster may, because its proof leads to a more useful refusal.
     fn is_accepted_unknown(&self, from: u16) -> bool {
-        matches!(&self.role, HandshakeRole::Listens { known, takes_new: true, .. } if !known.contains(&from) && from != NO_SERVER)
+        let HandshakeRole::Listens { known, takes_new, .. } = &self.role else { return false };
+        !known.contains(&from) && from != NO_SERVER && (*takes_new || self.cluster_mismatch().is_some())
     }
 
     fn check_certificate_name(&self, from: u16) -> Result<(), HandshakeRefusal> {
@@ -318,8 +327,8 @@ impl PeerHandshake {
         self.secret = self.secret.matching_secret(self.sides().1, &transcript, macs).ok_or(HandshakeRefusal::SecretWrong)?;
         let (peer, _) = self.theirs.expect("a Proof comes after a Hello");
         // Compared only after the proof, which authenticates the cluster id.
-        if peer.has_history && self.me.has_history && peer.cluster != self.me.cluster {
-            return Err(HandshakeRefusal::Cluster { ours: self.me.cluster, theirs: peer.cluster });
+        if let Some(refusal) = self.cluster_mismatch() {
+            return Err(refusal);
         }
         if matches!(self.role, HandshakeRole::Listens { .. }) {
             self.prove(out);

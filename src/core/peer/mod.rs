@@ -10,6 +10,8 @@
 
 mod duplicates;
 mod handshake;
+#[doc(hidden)]
+pub mod lineage;
 mod mac;
 mod queue;
 mod receive;

@@ -39,7 +39,8 @@ pub enum HandshakeRefusal {
     #[error("its peer secret differs from this server's; give all servers the same peerSecretFile")]
     SecretWrong,
     #[error(
-        "it belongs to cluster {theirs:032x}, this server to {ours:032x}, and both have data; one of them has the data directory of another ensemble"
+        "it belongs to another cluster ({theirs:032x}, not {ours:032x}), and both have data; {}",
+        super::lineage::explain(*ours, *theirs)
     )]
     Cluster { ours: u128, theirs: u128 },
     #[error("it rejected this server: {0}")]

@@ -183,6 +183,14 @@ impl Pipeline {
         })
     }
 
+    /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
+    #[doc(hidden)]
+    pub fn move_leadership(&mut self, to: crate::zab::priority::LeadershipMove, now: ClockReading) -> bool {
+        let has_begun = self.sequencer.move_leadership(to, now.ms);
+        self.drain_effects(now);
+        has_begun
+    }
+
     /// Ends a local session of this server on an operator's request. Returns false if there is no such session.
     pub fn end_local_session(&mut self, session: i64, now: ClockReading) -> bool {
         let ended = self.sequencer.end_if_local(session);

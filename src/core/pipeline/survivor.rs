@@ -1,12 +1,13 @@
 //! Turns the data of one server into the start of a new ensemble, after a majority is permanently lost.
 //!
 //! The new history has the server's whole log, committed or not, and a membership of this server alone. The other servers join it like new
-//! ones. It has a new cluster id, so a server that still has its old data is rejected.
+//! ones. It has a new cluster id (`peer::lineage`), so a server that still has its old data is rejected.
 
 use super::load::{LoadError, load_state};
 use super::new_data_dir::{EPOCH_JUMP, NewDataDir, apply};
 use crate::log::disk::Disk;
 use crate::log::recovery::RecoveredLog;
+use crate::peer::lineage::rebuilt_from;
 use crate::tree::TreeState;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::members::{Member, Members};
@@ -50,7 +51,7 @@ impl Survivor {
             let list = Members::new(vec![own], self.state.applied().next().0).expect("one voter is enough").to_string();
             apply(&mut self.state, time_ms, Op::Members { text: &list });
         }
-        let cluster = if mutant!(RecoveryKeepsClusterId) { self.cluster } else { cluster };
+        let cluster = if mutant!(RecoveryKeepsClusterId) { self.cluster } else { rebuilt_from(self.cluster, cluster) };
         let epoch = if mutant!(RecoveryReusesEpochs) { self.epoch } else { self.epoch.saturating_add(EPOCH_JUMP) };
         let position = LogPosition { zxid: self.state.applied(), chain };
         (NewDataDir { server: server.into(), cluster, position, epoch }, self.state)

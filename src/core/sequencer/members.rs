@@ -12,6 +12,7 @@ use crate::peer::ReplicationView;
 use crate::prepare::RequestContext;
 use crate::tree::TreeView;
 use crate::tree::path::CONFIG;
+use crate::zab::priority::LeadershipMove;
 use crate::zab::quorum::Ensemble;
 use crate::zab::voters::VersionedMembership;
 use crate::zab::{RoleStatus, TransferOutcome};
@@ -68,6 +69,28 @@ impl Sequencer {
     #[doc(hidden)]
     pub fn lacks_disk_space(&self) -> bool {
         self.zab.lacks_disk_space()
+    }
+
+    /// Sets `replication.leader_priority`. Call before any peer connects.
+    #[doc(hidden)]
+    pub fn set_leader_priority(&mut self, priority: u32) {
+        self.zab.set_priority(priority);
+    }
+
+    /// Returns the replication layer, for its status.
+    #[doc(hidden)]
+    pub fn zab(&self) -> &crate::zab::Zab {
+        &self.zab
+    }
+
+    /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
+    pub(crate) fn move_leadership(&mut self, to: LeadershipMove, now_ms: u64) -> bool {
+        let has_begun = match to {
+            LeadershipMove::Here => self.zab.request_leadership(),
+            LeadershipMove::Away => self.zab.yield_leadership(),
+        };
+        self.drain_zab_effects(now_ms);
+        has_begun
     }
 
     /// Returns an edited server list that has not taken effect.
@@ -187,6 +210,7 @@ impl Sequencer {
         }
         let server = u16::try_from(server).unwrap_or(NO_SERVER);
         if server == self.server() || mutant!(NamesLeaderTooEarly) {
+            self.zab.keep_leadership();
             return self.respond_after_barrier(origin);
         }
         if submit.opcode == op::LEADS {

@@ -13,6 +13,7 @@ use crate::log::repair::MissingBatch;
 use crate::log::snapshot::SnapshotPointer;
 use crate::tree::{TreeState, TreeView};
 use crate::zab::message::{EncodedPeerMessage, ForwardResponseCode, PeerDecodeError, PeerMessage};
+use crate::zab::priority::PriorityAnnouncement;
 use crate::zab::voters::members_in;
 use crate::zab::watermarks::AckWatermark;
 use crate::zab::{RoleChange, RoleStatus, ZabEffect};
@@ -135,6 +136,10 @@ impl Sequencer {
             }
             None if fields.first() == Some(&MemoryLimits::KIND) => {
                 return self.memory.on_announcement(peer, fields).map_or_else(|bad| self.bad_peer(peer, &bad), Some);
+            }
+            None if fields.first() == Some(&PriorityAnnouncement::KIND) => {
+                let decoded = PriorityAnnouncement::decode(fields).map(|announcement| self.zab.on_priority(peer, announcement));
+                return decoded.map_or_else(|bad| self.bad_peer(peer, &bad), Some);
             }
             None if fields == [crate::zab::message::LARGE_REQUEST] => {
                 self.zab.on_large_request(now_ms);

@@ -7,6 +7,7 @@ use super::incoming::SnapshotFetch;
 use super::liveness::{AbandonedLeader, LoopActivity};
 use super::log_state::LogState;
 use super::outbox::Outbox;
+use super::priority::Priorities;
 use super::relay::RelayOffers;
 use super::restart::RestartGuard;
 use super::timeouts::Timeouts;
@@ -54,6 +55,7 @@ pub(super) struct ZabContext {
     pub lease: Option<PreVoteLease>,
     /// The last epoch whose leader announced that it stepped down.
     pub ended: u32,
+    pub priorities: Priorities,
 
     // Liveness.
     pub timeouts: Timeouts,
@@ -98,6 +100,7 @@ impl ZabContext {
             epoch_limit: EpochLimit { from: start.promise.epoch, since_ms: now_ms },
             lease: None,
             ended: 0,
+            priorities: Priorities::new(config.server, config.ack_stall_ms),
             timeouts: Timeouts::new(&config),
             activity: LoopActivity::new(now_ms),
             abandoned: None,
@@ -150,6 +153,7 @@ impl ZabContext {
 
     pub(super) fn on_peer_down(&mut self, peer: u16) {
         self.outbox.on_peer_down(peer);
+        self.announce_priority();
         self.relays.forget(peer);
         self.timeouts.on_peer_down(peer);
         self.lease.take_if(|lease| lease.holder() == peer);

@@ -127,7 +127,7 @@ impl ZabRole {
             return leader.invite(cx, peer);
         }
         cx.notify_if_behind(peer, last.zxid);
-        let verdict = self.check_vote(cx, peer, last, members).and_then(|()| self.check_priority(cx, peer, last));
+        let verdict = self.check_vote(cx, peer, last, members).and_then(|()| self.check_rank(cx, peer, last));
         if let Err(rejection) = verdict {
             tracing::debug!(peer, ?rejection, "rejected a pre-vote");
             self.on_pre_vote_denied(cx, peer, last.zxid);
@@ -145,8 +145,8 @@ impl ZabRole {
         if has_leader { Err(Rejection::HasLeader) } else { Ok(()) }
     }
 
-    /// Checks whether `peer`, which is eligible, has priority; if so, grants it the pre-vote lease.
-    fn check_priority(&mut self, cx: &mut ZabContext, peer: u16, last: LogPosition) -> Result<(), Rejection> {
+    /// Checks whether `peer`, which is eligible, goes first; if so, grants it the pre-vote lease.
+    fn check_rank(&mut self, cx: &mut ZabContext, peer: u16, last: LogPosition) -> Result<(), Rejection> {
         let yields = match self {
             ZabRole::Looking(looking) => looking.yields_to(cx, peer, last.zxid),
             ZabRole::Candidate(_) | ZabRole::Leader(_) => false,

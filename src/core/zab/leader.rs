@@ -3,6 +3,7 @@
 //!
 //! A leader whose disk is not admitted yet counts towards no quorum. It proposes its own admission, which the others commit.
 
+mod preference;
 mod transfer;
 
 pub use transfer::TransferOutcome;
@@ -20,6 +21,7 @@ use super::watermarks::AckWatermark;
 use super::{RoleChange, RoleStatus, ZabEffect};
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
+use preference::PreferredVoters;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Number of heartbeat send times kept for session touches and round trips: by default at least `syncLimit`.
@@ -53,6 +55,7 @@ pub(super) struct LeaderState {
     sent_watermarks: Vec<AckWatermark>,
     /// Time of the election or of the last failed leadership transfer.
     kept_since_ms: u64,
+    preferred: PreferredVoters,
 }
 
 impl LeaderState {
@@ -79,6 +82,7 @@ impl LeaderState {
             successor: None,
             sent_watermarks: Vec::new(),
             kept_since_ms: cx.now_ms,
+            preferred: PreferredVoters::default(),
         };
         cx.transitions.record(leader.status(), epoch, Cause::VotesGranted);
         cx.outbox.push(ZabEffect::Change(RoleChange::Lead { epoch }));
@@ -118,6 +122,7 @@ impl LeaderState {
             self.learners.drop_stuck_learners(cx);
             self.recall_promoted_observers(cx);
             self.invite_all(cx);
+            self.consider_priorities(cx);
         }
         None
     }

@@ -148,6 +148,11 @@ impl Learners {
         self.by_id.values().filter_map(sent).min()
     }
 
+    /// Whether the learner has this epoch's history, and acknowledges new batches in time.
+    pub(super) fn keeps_up(&self, cx: &ZabContext, learner: &Learner) -> bool {
+        learner.has_joined(self.epoch) && learner.pace.keeps_up(cx.now_ms, cx.timeouts.write_ms(cx.now_ms))
+    }
+
     pub(super) fn stats(&self, cx: &ZabContext) -> Vec<LearnerStats> {
         let stats = |(server, learner): (u16, &Learner)| {
             let (last, relay) = match learner.stage {
@@ -158,7 +163,7 @@ impl Learners {
                 server,
                 is_voter: cx.voters.is_voter(server),
                 counts: learner.counts,
-                synced: learner.has_joined(self.epoch) && learner.pace.keeps_up(cx.now_ms, cx.timeouts.write_ms(cx.now_ms)),
+                synced: self.keeps_up(cx, learner),
                 behind_txns: last.since(learner.acked.max(Zxid::begin(self.epoch))).unwrap_or(0),
                 in_flight_bytes: learner.in_flight_bytes as u64,
                 fed_by: relay,

@@ -32,6 +32,8 @@ mod outbox;
 mod outgoing;
 pub mod plan;
 pub mod positions;
+#[doc(hidden)]
+pub mod priority;
 mod progress;
 mod queries;
 pub mod quorum;
@@ -66,6 +68,7 @@ pub use follower::HistoryConflict;
 pub use leader::TransferOutcome;
 pub use learners::LearnerStats;
 use message::{EncodedPeerMessage, ForwardResponseCode, PeerMessage};
+use priority::PriorityAnnouncement;
 use repair::LogRepair;
 use role::{PreVoteDelay, ZabRole};
 use std::sync::Arc;
@@ -172,6 +175,9 @@ impl Zab {
 
     pub fn tick(&mut self, now_ms: u64) {
         let cx = self.cx.at(now_ms);
+        if let Some(leader) = self.role.settled_leader(cx) {
+            cx.priorities.on_leader(leader, now_ms);
+        }
         cx.bootstrap.on_tick(now_ms);
         if cx.watermarks.is_persist_due(now_ms) {
             cx.persist_watermarks(self.role.is_leader());
@@ -222,6 +228,8 @@ impl Zab {
             return;
         }
         cx.outbox.on_peer_up(peer, version);
+        cx.priorities.on_peer_up(peer);
+        cx.announce_priority();
         cx.disconnect_outdated_peers();
         if self.role.repair().is_none() {
             cx.report_own_rollback(|to| to == peer);
@@ -479,6 +487,43 @@ impl Zab {
     /// Starts a leadership transfer to `server`. The transfer is abandoned if it does not catch up in time.
     pub fn hand_over(&mut self, server: u16) -> TransferOutcome {
         self.role.leader_mut().map_or(TransferOutcome::Unable, |leader| leader.transfer_to(&self.cx, server))
+    }
+
+    /// Sets this server's leader priority. Call before any peer connects.
+    pub(crate) fn set_priority(&mut self, priority: u32) {
+        self.cx.priorities.set_own(priority);
+    }
+
+    pub(crate) fn on_priority(&mut self, peer: u16, announcement: PriorityAnnouncement) {
+        let asks_to_lead = announcement.asks_to_lead;
+        self.cx.priorities.on_announcement(peer, announcement);
+        if asks_to_lead {
+            let outcome = self.hand_over(peer);
+            tracing::info!(peer, ?outcome, "a peer asks for the leadership");
+        }
+    }
+
+    /// Asks the leader for the leadership on behalf of an operator. Returns false if this server neither leads nor could send the request.
+    pub(crate) fn request_leadership(&mut self) -> bool {
+        let cx = &mut self.cx;
+        let may_lead = cx.is_voter() && cx.priorities.of(cx.me()) > 0;
+        let is_on_its_way =
+            self.role.settled_leader(cx).is_some_and(|leader| leader == cx.me() || may_lead && cx.send_priority(leader, true));
+        if is_on_its_way {
+            self.keep_leadership();
+        }
+        is_on_its_way
+    }
+
+    /// Notes that an operator has chosen this leader, which overrides the priorities until the next change of leader.
+    pub(crate) fn keep_leadership(&mut self) {
+        self.cx.priorities.on_chosen(self.cx.now_ms);
+    }
+
+    /// Starts a leadership transfer to the best successor on behalf of an operator. Returns whether it has begun.
+    pub(crate) fn yield_leadership(&mut self) -> bool {
+        let successor = self.role.leader().and_then(|leader| leader.best_successor(&self.cx));
+        successor.is_some_and(|server| self.hand_over(server) == TransferOutcome::Begun)
     }
 
     /// Starts a leadership transfer before shutdown. Returns false if this server does not lead or the others are not a quorum.

@@ -67,6 +67,23 @@ impl Zab {
         }
     }
 
+    /// On a leader, explains why a voter with a higher priority does not lead.
+    #[doc(hidden)]
+    pub fn preferred_leader_note(&self) -> Option<String> {
+        self.role.leader()?.preferred_leader_note(&self.cx)
+    }
+
+    /// Whether an operator has chosen this leader, which overrides the priorities.
+    #[doc(hidden)]
+    pub fn is_chosen_leader(&self) -> bool {
+        self.cx.priorities.is_leader_chosen()
+    }
+
+    #[doc(hidden)]
+    pub fn priority(&self) -> u32 {
+        self.cx.priorities.of(self.cx.me())
+    }
+
     /// Returns the committed writes that this server has and the ensemble has lost.
     pub(crate) fn conflict(&self) -> Option<HistoryConflict> {
         self.cx.conflict
@@ -101,6 +118,12 @@ impl Zab {
 
     pub fn committed(&self) -> Zxid {
         self.cx.log.committed()
+    }
+
+    /// Returns the highest zxid that this server knows to be committed, which its log may lack.
+    #[doc(hidden)]
+    pub fn known_commit(&self) -> Zxid {
+        self.committed().max(self.cx.watermarks.highest())
     }
 
     /// Returns the position of the last appended batch, which may not be durable yet.

@@ -43,7 +43,7 @@ pub(super) enum NextRole {
 #[derive(Clone, Copy)]
 pub(super) enum PreVoteDelay {
     Random,
-    /// The peers have lost the leader too, so servers campaign in priority order.
+    /// The peers have lost the leader too, so servers campaign in the order of their ids.
     Ranked,
     /// The leader has named this server or another to go first.
     Successor(u16),
@@ -85,6 +85,15 @@ impl ZabRole {
 
     pub(super) fn follows(&self, peer: u16) -> bool {
         self.follower().is_some_and(|follower| follower.leader == peer)
+    }
+
+    /// Returns the established leader, unless it is this server and is transferring the leadership.
+    pub(super) fn settled_leader(&self, cx: &ZabContext) -> Option<u16> {
+        match self.status() {
+            RoleStatus::Following { leader, serving: true } => Some(leader),
+            RoleStatus::Leading { established: true, .. } if !self.leader()?.is_transferring() => Some(cx.me()),
+            _ => None,
+        }
     }
 
     /// Returns the servers that a leader or a relay replicates to.
@@ -211,6 +220,9 @@ impl ZabRole {
             (PreVoteDelay::Random, _) => cx.random_below(timeout_ms),
             (PreVoteDelay::Forever, _) => u64::MAX,
         };
+        if let PreVoteDelay::Successor(named) = delay {
+            cx.priorities.on_leader(named, cx.now_ms);
+        }
         match self {
             ZabRole::Leader(leader) => cx.ended = leader.epoch,
             ZabRole::Follower(follower) => follower.stop(cx, cause),

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 mod disks;
 mod failover;
 mod obstacles;
+mod priorities;
 mod relays;
 mod slowness;
 
@@ -126,6 +127,9 @@ impl ZabTestNet {
         match effect {
             ZabEffect::Send { peer, message } if !cut && !self.cut.contains(&peer) => {
                 let frame = message.to_frame();
+                if let Ok(announcement) = PriorityAnnouncement::decode(&frame[4..]) {
+                    return self.zab(peer).on_priority(id, announcement);
+                }
                 let message = PeerMessage::decode(&frame[4..]).unwrap();
                 self.zab(peer).receive(id, message, now_ms);
             }

@@ -3,7 +3,7 @@
 //!
 //! The tree is read through the client protocol, so the caller's ACLs apply.
 
-use super::findings::{self, SurveyedServer};
+use super::findings::SurveyedServer;
 use super::history::HistoryPoint;
 use super::membership::ListedServer;
 use super::web::HttpResponse;
@@ -179,10 +179,7 @@ pub(crate) fn kind(owner: i64) -> (Value, Value) {
 
 /// Returns the status of every server and the findings, in the format of `falconer status --json`, and the membership.
 pub fn ensemble(servers: &[SurveyedServer], listed: &[ListedServer]) -> String {
-    let findings = findings::findings(servers, listed);
-    let member = |server: &ListedServer| json!({ "id": server.id, "peer_address": server.peer_address, "is_observer": server.is_observer });
-    let members: Vec<Value> = listed.iter().map(member).collect();
-    json!({ "verdict": findings::verdict(servers, &findings), "findings": findings, "servers": servers, "members": members }).to_string()
+    super::report::EnsembleReport { servers: servers.into(), listed: listed.into(), details: Default::default() }.to_json()
 }
 
 /// Each server's id with its response to one request, or the reason it did not respond.

@@ -81,7 +81,7 @@ const CERTIFICATE_DAYS: u64 = 14;
 
 /// Returns all findings, most severe first.
 pub fn findings(servers: &[SurveyedServer], listed: &[ListedServer]) -> Vec<Finding> {
-    let mut found = FindingList(Vec::new());
+    let mut found = FindingList(super::sites::split_histories(servers));
     found.quorum(servers, listed);
     for seen in servers {
         match (&seen.status, &seen.error) {

@@ -29,6 +29,10 @@ pub const SESSIONS: [u8; 4] = *b"wses";
 /// Returns the watchers of a node as JSON. Followed by a two-byte length and the path.
 pub const WATCHERS: [u8; 4] = *b"wnod";
 
+/// Keeper's commands that move the leadership to this server, and away from it. The admin thread executes them.
+pub(crate) const REQUEST_LEADERSHIP: [u8; 4] = *b"rqld";
+pub(crate) const YIELD_LEADERSHIP: [u8; 4] = *b"ydld";
+
 /// Commands that servers send each other for the console. Clients need the whitelist for them.
 pub const OWN: [[u8; 4]; 4] = [HISTORY, SESSIONS, TOP, WATCHERS];
 
@@ -70,6 +74,8 @@ pub(crate) fn answer_with(word: [u8; 4], allowed: Whitelist, stats: &ServerStats
         b"ruok" => return "imok".into(),
         b"apiv" => return API_VERSION.into(),
         b"ftfl" => out = keeper::feature_flags(profile),
+        &REQUEST_LEADERSHIP => return keeper::requested(false),
+        &YIELD_LEADERSHIP => return keeper::yielded(false),
         b"envi" => out = environment(stats),
         b"whis" => out.line(json(&stats.points)),
         b"wses" => out.line(json(&MemberSessions::of(stats))),

@@ -29,6 +29,21 @@ pub(super) fn log_positions(stats: &ServerStats) -> Lines {
     out
 }
 
+/// Formats the response to `rqld`.
+pub(crate) fn requested(is_sent: bool) -> String {
+    if is_sent { "Sent leadership request to leader." } else { "Failed to send leadership request to leader." }.into()
+}
+
+/// Formats the response to `ydld`. Keeper gives the first one in any case.
+pub(crate) fn yielded(has_begun: bool) -> String {
+    if has_begun {
+        "Sent yield leadership request to leader."
+    } else {
+        "Failed to yield leadership: not the leader, or no successor is ready."
+    }
+    .into()
+}
+
 /// Keeper calls the leader of an ensemble of one standalone, and its operator waits for that.
 fn role(stats: &ServerStats) -> &'static str {
     let is_alone = stats.settings.ensemble.as_ref().is_some_and(|ensemble| super::membership::servers(&ensemble.membership).len() == 1);

@@ -6,6 +6,8 @@ pub mod api;
 pub mod changes;
 pub mod commands;
 pub mod date;
+#[doc(hidden)]
+pub mod details;
 pub mod dump;
 pub(crate) mod escape;
 pub(crate) mod feed_events;
@@ -18,7 +20,10 @@ pub mod membership;
 mod metric_help;
 pub mod metrics;
 pub(crate) mod node_history;
+#[doc(hidden)]
+pub mod report;
 pub mod sessions;
+mod sites;
 pub mod status;
 #[doc(hidden)]
 pub mod stop_check;
@@ -214,7 +219,8 @@ pub struct ReplicationStats {
     pub mode: ServerMode,
     /// Role and phase in ZooKeeper's terms, such as `leading - broadcast`.
     pub state: &'static str,
-    /// The reason this server is not ready. On a server that is ready, a duplicate server id that it knows of, or else empty.
+    /// The reason this server is not ready. On a server that is ready, a duplicate server id or peers with another history, or
+    /// else empty.
     pub obstacle: String,
     /// Describes committed writes that only this server has.
     pub data_loss: Option<String>,

@@ -20,7 +20,8 @@ pub struct ServerStatus {
     pub mode: String,
     /// Role and phase in ZooKeeper's terms; empty for a standalone server.
     pub state: String,
-    /// The reason this server is not ready. On a server that is ready, a duplicate server id that it knows of, or else empty.
+    /// The reason this server is not ready. On a server that is ready, a duplicate server id or peers with another history, or
+    /// else empty.
     pub obstacle: String,
     pub epoch: u32,
     /// The leader known to this server.

@@ -4,6 +4,7 @@
 //! therefore do not delay clients.
 
 use crate::admin::api::{NodeWatchers, WATCHERS_MAX, Watcher};
+use crate::admin::details::{FullStatus, StatusDetails};
 use crate::admin::history::{self, LatencyTotals, StatsHistory};
 use crate::admin::integrity::IntegrityStatus;
 use crate::admin::status::{AdminListener, DiskUsage, MemoryUsage, ServerStatus};
@@ -29,6 +30,7 @@ use falconer_core::shard::{self, EnsembleAuthCounts, ShardStats, WatchSample};
 use falconer_core::timing::{LatencyHistogram, SizeStats, WriteStage};
 use falconer_core::tree::TreeView;
 use falconer_core::watch::WatchTableCursor;
+use falconer_core::zab::priority::LeadershipMove;
 use falconer_wire::operation::Operation;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -104,7 +106,7 @@ pub(crate) fn start(
                     if word == fourletter::PEER_STATUS && peer_status.as_ref().is_some_and(|thread| thread.send((core, conn)).is_ok()) => {}
                 // No client connection carries this request, so none is left out of the count.
                 FourLetterRequester::Peer(respond) if word == fourletter::STATUS => {
-                    respond(serde_json::json!(ServerStatus::of(&handler.collect_stats(word, &argument), false)).to_string());
+                    respond(handler.status(false));
                 }
                 FourLetterRequester::Client { core, conn, address } => {
                     tracing::debug!(command = %String::from_utf8_lossy(&word), ?address, "four-letter command received");
@@ -162,8 +164,15 @@ struct AdminHandler {
 
 impl AdminHandler {
     fn text(&mut self, word: [u8; 4], argument: &[u8], allowed: fourletter::Whitelist) -> String {
+        match word {
+            fourletter::STATUS => return self.status(true) + "\n",
+            fourletter::REQUEST_LEADERSHIP if allowed.allows(word) => return keeper::requested(self.move_leadership(LeadershipMove::Here)),
+            fourletter::YIELD_LEADERSHIP if allowed.allows(word) => return keeper::yielded(self.move_leadership(LeadershipMove::Away)),
+            _ => {}
+        }
         // A command that is not allowed must have no side effects, and costs as little as `ruok`.
-        let mut stats = if allowed.allows(word) && word != *b"ruok" { self.collect_stats(word, argument) } else { ServerStats::default() };
+        let mut stats =
+            if allowed.allows(word) && word != *b"ruok" { self.collect_stats(word, argument).0 } else { ServerStats::default() };
         if self.enforces_authentication {
             stats.hide_namespaces();
         }
@@ -171,12 +180,27 @@ impl AdminHandler {
         if self.server.extra.keeper.enabled { keeper::adapt(word, text, &stats) } else { text }
     }
 
+    fn status(&mut self, asked_by_client: bool) -> String {
+        let (stats, details) = self.collect_stats(fourletter::STATUS, &[]);
+        serde_json::to_string(&FullStatus { status: ServerStatus::of(&stats, asked_by_client), details }).expect("serializable value")
+    }
+
+    /// Returns whether the transfer has begun.
+    fn move_leadership(&self, place: LeadershipMove) -> bool {
+        let (to, has_begun) = mpsc::channel();
+        self.server.is_ready() && {
+            self.server.post_pipeline(PipelineMessage::MoveLeadership(place, to));
+            has_begun.recv_timeout(LIST_WAIT).unwrap_or(false)
+        }
+    }
+
     /// Executes the command and returns the stats for its response.
-    fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> ServerStats {
+    fn collect_stats(&mut self, word: [u8; 4], argument: &[u8]) -> (ServerStats, StatusDetails) {
         if let (b"stmk", Some(mask)) = (&word, argument.first_chunk()) {
             self.trace_mask = i64::from_be_bytes(*mask);
         }
-        let mut stats = self.aggregate(word, &self.reports(word));
+        let reports = self.reports(word);
+        let mut stats = self.aggregate(word, &reports);
         if word == fourletter::WATCHERS {
             stats.watchers = self.watchers(fourletter::path_of(argument));
         }
@@ -184,7 +208,7 @@ impl AdminHandler {
             stats.lists.watches = self.server.cores[..self.server.shards].iter().flat_map(|core| self.data_watches(core)).collect();
         }
         stats.lists.session_expiries.sort_unstable();
-        stats
+        (stats, reports.into_iter().find(|report| report.core == self.server.pipeline).map(|report| report.details).unwrap_or_default())
     }
 
     /// Lists one core's data watches in pages, so that the core can serve clients in between.

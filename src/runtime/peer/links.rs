@@ -26,7 +26,7 @@ use dial::DiallerEvent;
 pub use failure_log::{LinkFailureKind, LinkFailureSource, LinkFailureThrottle};
 use falconer_auth::tls::{BadCertificate, PeerTlsSession};
 pub use falconer_core::peer::PeerAddress;
-use falconer_core::peer::{PeerHello, ReplicationView, Roster, SessionKeys};
+use falconer_core::peer::{HandshakeRefusal, PeerHello, ReplicationView, Roster, SessionKeys};
 use falconer_wire::version;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,6 +115,9 @@ impl SharedClusterState {
     }
 }
 
+/// A refused peer dials several times per second, so it has stopped if its last refusal is older than this.
+const REFUSAL_KEPT: Duration = Duration::from_secs(3);
+
 /// State shared by the listener, dialler and handshake threads.
 struct ConnectorState {
     server: u16,
@@ -125,8 +128,8 @@ struct ConnectorState {
     /// Peers with lower ids that have dialled this server, but that it cannot reach in return.
     unreachable: Mutex<BTreeSet<u16>>,
     conflicts: Mutex<IdConflicts>,
-    /// Why the last handshake with each peer was refused, until it has a link.
-    refusals: Mutex<BTreeMap<u16, String>>,
+    /// Why the last handshake with each peer was refused, and when.
+    refusals: Mutex<BTreeMap<u16, (HandshakeRefusal, Instant)>>,
     takes_new: bool,
     credentials: Arc<SharedPeerCredentials>,
     silence: Duration,
@@ -169,7 +172,7 @@ impl ConnectorState {
         self.conflicts.lock().expect("lock is not poisoned")
     }
 
-    fn refusals(&self) -> MutexGuard<'_, BTreeMap<u16, String>> {
+    fn refusals(&self) -> MutexGuard<'_, BTreeMap<u16, (HandshakeRefusal, Instant)>> {
         self.refusals.lock().expect("lock is not poisoned")
     }
 
@@ -402,9 +405,15 @@ impl PeerConnector {
         self.shared.conflicts().describe(self.shared.server)
     }
 
-    /// Describes the running peers with which the handshake fails.
-    pub(crate) fn refusals(&self) -> Vec<String> {
-        self.shared.refusals().iter().map(|(peer, why)| format!("server {peer} is running, but {why}")).collect()
+    /// Describes the running peers with which the handshake fails for a reason that is `wanted`.
+    pub(crate) fn refusals(&self, wanted: impl Fn(HandshakeRefusal) -> bool) -> Vec<String> {
+        let mut refusals = self.shared.refusals();
+        refusals.retain(|_, (_, at)| at.elapsed() < REFUSAL_KEPT);
+        refusals
+            .iter()
+            .filter(|(_, (why, _))| wanted(*why))
+            .map(|(peer, (why, _))| format!("server {peer} is running, but {why}"))
+            .collect()
     }
 
     /// Reports that the link with `peer` is closed, so that it is dialled again.

@@ -8,6 +8,7 @@ use falconer_core::pipeline::work::{BackgroundTask, FatalDiskError};
 use falconer_core::sequencer::{ListAnnouncement, MemoryLimits};
 use falconer_core::testing::disk::DiskFault;
 use falconer_core::zab::message::EncodedPeerMessage;
+use falconer_core::zab::priority::PriorityAnnouncement;
 use falconer_wire::limits::SNAPSHOT_CHUNK_BYTES;
 use falconer_wire::zxid::Zxid;
 
@@ -71,7 +72,8 @@ impl World {
         }
         let frame = &encoded.to_frame();
         assert_eq!(frame_len(frame), Ok(Some(frame.len())), "servers send complete frames");
-        let is_extension = matches!(frame[4], ListAnnouncement::KIND | MemoryLimits::KIND) || is_digest_frame(&frame[4..]);
+        let is_extension =
+            matches!(frame[4], ListAnnouncement::KIND | MemoryLimits::KIND | PriorityAnnouncement::KIND) || is_digest_frame(&frame[4..]);
         let message = (!is_extension).then(|| PeerMessage::decode(&frame[4..]).expect("servers send messages"));
         if let Some(message) = &message {
             self.invariants.sends(server, peer, message);

@@ -482,6 +482,7 @@ impl World {
             linearizable_reads: self.plan.linearizable_reads,
             local_sessions: self.plan.local_sessions,
             read_only: self.plan.read_only,
+            priority: self.plan.priority(server).filter(|_| self.machines[&server].reads == version::NEWEST),
             relays: self.plan.relays,
             tight: self.plan.tight,
             small_writes: self.plan.small_writes,

@@ -2,13 +2,17 @@
 
 use super::*;
 
+/// The longest that a preferred voter waits for the leadership: 60 times `syncLimit`.
+const PROBATION_TIMEOUTS_MAX: u64 = 300;
+
 impl World {
     /// Heals all faults and waits until a leader serves, all work is done and all states are equal (L1).
     pub(super) fn settle(&mut self) {
         self.faults_over = true;
         self.heal();
         self.clients.iter_mut().for_each(|slot| slot.client.behave());
-        let end_us = self.now_us + SETTLE_MS * 1000;
+        let mut end_us = self.now_us + SETTLE_MS * 1000;
+        let last_transfer_us = end_us + PROBATION_TIMEOUTS_MAX * self.plan.election_timeout_ms * 1000;
         // Work delayed by a pause or a slow disk is done by then.
         let mut next_look_us = self.now_us + 1_500_000;
         while let Some(Reverse((at_us, _, event))) = self.queue.pop_if_before(end_us) {
@@ -22,7 +26,13 @@ impl World {
                     return self.stay_stopped();
                 }
                 if self.complete_edit() && self.is_recovery_complete() && self.is_settled() {
-                    return self.stay_quiet();
+                    let Some(server) = self.outranking_voter() else { return self.stay_quiet() };
+                    assert!(
+                        self.now_us < last_transfer_us,
+                        "L10: server {server} has a higher priority than the leader: {}",
+                        self.describe()
+                    );
+                    end_us = self.now_us + SETTLE_MS * 1000;
                 }
             }
         }
@@ -31,6 +41,18 @@ impl World {
             return falconer_wire::mark!("reconfiguration blocked by lost disks");
         }
         panic!("L1: no convergence within {SETTLE_MS} ms of the last fault: {}", self.describe());
+    }
+
+    /// Returns a voter with disk space whose priority is above the leader's, unless a client has chosen that leader (L10).
+    fn outranking_voter(&self) -> Option<u16> {
+        let running = || self.machines.iter().filter_map(|(id, machine)| Some((*id, &machine.process.as_ref()?.pipeline)));
+        let leader = running()
+            .map(|(_, pipeline)| pipeline.sequencer().zab())
+            .find(|zab| matches!(zab.role_status(), RoleStatus::Leading { .. }))?;
+        let mut voters = running().filter(|(_, pipeline)| pipeline.sequencer().votes() && !pipeline.journal().space_low());
+        voters
+            .find(|(_, pipeline)| pipeline.sequencer().zab().priority() > leader.priority() && !leader.is_chosen_leader())
+            .map(|(id, _)| id)
     }
 
     /// Whether `server` is running, its disk is admitted and its log is not under repair.

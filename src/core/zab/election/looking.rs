@@ -63,7 +63,7 @@ impl LookingState {
         }
     }
 
-    /// Grants `peer` the pre-vote lease if it has priority, and postpones the next round. Between two concurrent candidates with equal logs
+    /// Grants `peer` the pre-vote lease if it goes first, and postpones the next round. Between two concurrent candidates with equal logs
     /// the higher id wins, unless its disk is full.
     pub(super) fn yields_to(&mut self, cx: &mut ZabContext, peer: u16, last: Zxid) -> bool {
         let goes_first = last == cx.log.durable().zxid && peer < cx.me() && !cx.full;

@@ -1,5 +1,5 @@
-//! Leadership transfer: on an operator's request, on shutdown, after removal from the voters, or with a full disk. The leader stops
-//! proposing, then names a successor that has the whole log and campaigns at once.
+//! Leadership transfer: on an operator's request, on shutdown, after removal from the voters, with a full disk, or to a voter with a higher
+//! priority (`preference`). The leader stops proposing, then names a successor that has the whole log and campaigns at once.
 //!
 //! Full disks: followers report them in every acknowledgement. Writes that grow the tree are rejected when too few voters have space. A
 //! leader with a full disk transfers leadership only if a quorum of the others has space.
@@ -9,6 +9,7 @@ use crate::zab::context::ZabContext;
 use crate::zab::learners::Learner;
 use crate::zab::role::{NextRole, PreVoteDelay};
 use crate::zab::transitions::Cause;
+use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 
 /// Election timeouts to wait after an election or a failed transfer before attempting a transfer.
@@ -18,7 +19,7 @@ const TRANSFER_COOLDOWN_TIMEOUTS: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferOutcome {
     Begun,
-    /// The target is not a voter, awaits admission, has a full disk or has not caught up.
+    /// The target is not a voter, awaits admission, has a full disk, has not caught up or has priority 0.
     Unable,
     /// The leader was just elected, or a transfer is already in flight.
     TooSoon,
@@ -48,10 +49,13 @@ impl LeaderState {
         }
     }
 
-    /// Returns the requested successor, or else the best one: among responsive voters with disk space, the longest log, then the highest id.
+    /// Returns the requested successor, or else the best one: among responsive voters with disk space, the highest priority of those that
+    /// keep up, then the longest log, then the highest id.
     pub(crate) fn best_successor(&self, cx: &ZabContext) -> Option<u16> {
         let could = |(id, learner): &(u16, &Learner)| learner.could_lead() && cx.voters.is_voter(*id) && self.is_responsive(cx, *id);
-        self.successor.or_else(|| self.learners.iter().filter(could).map(|(id, learner)| (learner.acked, id)).max().map(|(_, id)| id))
+        let priority = |id, learner| (cx.priorities.are_used() && self.learners.keeps_up(cx, learner)).then(|| cx.priorities.of(id));
+        let ranked = self.learners.iter().filter(could).map(|(id, learner)| (priority(id, learner), learner.acked, id));
+        self.successor.or_else(|| ranked.max().map(|(.., id)| id))
     }
 
     pub(crate) fn is_transferring(&self) -> bool {
@@ -59,7 +63,7 @@ impl LeaderState {
     }
 
     pub(crate) fn transfer_to(&mut self, cx: &ZabContext, server: u16) -> TransferOutcome {
-        if !cx.voters.is_voter(server) {
+        if !cx.voters.is_voter(server) || cx.priorities.of(server) == 0 && cx.priorities.of(cx.me()) > 0 {
             return TransferOutcome::Unable;
         }
         // Competing transfer requests must not stall the ensemble, and followers may still be catching up.
@@ -106,6 +110,28 @@ impl LeaderState {
             }
             _ => {}
         }
+    }
+
+    /// Starts a leadership transfer if a voter with a higher priority has kept up for long enough. Call with each heartbeat.
+    pub(super) fn consider_priorities(&mut self, cx: &mut ZabContext) {
+        if !cx.priorities.are_used() || !self.established || mutant!(IgnoresPriorities) {
+            return;
+        }
+        self.preferred.update(cx, &self.learners);
+        if let Some(server) = self.preferred.due(cx, &self.learners)
+            && self.transfer_to(cx, server) == TransferOutcome::Begun
+        {
+            falconer_wire::mark!("leadership offered to a voter with a higher priority");
+            tracing::info!(peer = server, "transferring leadership to a voter with a higher priority");
+            self.preferred.clear();
+            cx.priorities.on_leader(server, cx.now_ms);
+        }
+    }
+
+    /// Explains to an operator why a voter with a higher priority does not lead.
+    pub(crate) fn preferred_leader_note(&self, cx: &ZabContext) -> Option<String> {
+        let (server, hindrance) = self.preferred.hindrance(cx, &self.learners)?;
+        Some(format!("server {server} has a higher priority, but {hindrance}"))
     }
 
     /// Steps down if a transfer is in flight and the successors have the whole log.

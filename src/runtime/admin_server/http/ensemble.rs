@@ -6,16 +6,16 @@ use crate::admin::ServerStats;
 use crate::admin::api::{EnsembleHistory, MergedResponse, ServerResponses};
 use crate::admin::findings::SurveyedServer;
 use crate::admin::fourletter::{HISTORY, STATUS, TOP};
+use crate::admin::membership;
+use crate::admin::report::EnsembleReport;
 use crate::admin::status::ServerStatus;
 use crate::admin::stop_check::check_stop;
 use crate::admin::threads::LoadReport;
 use crate::admin::top::Top;
 use crate::admin::web::HttpResponse;
-use crate::admin::{membership, web};
 use crate::admin_server::handler::query_peers;
-use crate::link_survey::links_in;
 use crate::peer::queries::PeerResponse;
-use crate::survey::{self, Survey, SurveyOptions};
+use crate::survey::{self, SurveyOptions};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
@@ -25,21 +25,19 @@ const MEMBER_TIMEOUT: Duration = Duration::from_millis(700);
 /// Returns the status of all servers, and the problems found.
 pub(super) async fn status(call: Call) -> Outcome {
     let (_, found) = survey_ensemble(&call.state).await?;
-    Ok(web::ensemble(&found.servers, &found.listed))
+    Ok(HttpResponse::json(found.to_json()))
 }
 
 /// Responds with 200 if the ensemble keeps its quorum without this server, and otherwise with 409.
 pub(super) async fn can_stop(call: Call) -> Outcome {
     let (id, found) = survey_ensemble(&call.state).await?;
-    let server = call.state.server.clone();
-    let links = unblock(move || links_in(id, query_peers(&server, &STATUS, MEMBER_TIMEOUT))).await?;
-    let (status, text) = check_stop(&found.servers, &links, id).map_or_else(|why| (409, why), |why| (200, why));
+    let (status, text) = check_stop(&found.servers, &found.links(), id).map_or_else(|why| (409, why), |why| (200, why));
     Ok(HttpResponse::text(status, text + "\n"))
 }
 
 /// Returns this server's id and the status of all members.
-async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, Survey)> {
-    let stats = state.stats(*b"srvr", Box::default()).await;
+async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, EnsembleReport)> {
+    let (stats, details) = state.stats_and_details(*b"srvr", Box::default()).await;
     let (id, port) = (stats.settings.server_id, state.client_address.port());
     let listed = stats.settings.ensemble.as_ref().and_then(|ensemble| survey::listed_address(&ensemble.membership, id, port));
     let address = match state.client_address.ip().is_unspecified() {
@@ -49,7 +47,8 @@ async fn survey_ensemble(state: &HttpState) -> Outcome<(u16, Survey)> {
     let own = SurveyedServer { id, address: listed.unwrap_or(address), status: Some(ServerStatus::of(&stats, false)), error: None };
     let (server, options) = (state.server.clone(), state.survey_options());
     let found =
-        unblock(move || survey::complete_with(vec![own], &options, |_| Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT)))).await?;
+        unblock(move || survey::complete_with(vec![(own, details)], &options, |_| Some(query_peers(&server, &STATUS, MEMBER_TIMEOUT))))
+            .await?;
     Ok((id, found))
 }
 

@@ -6,13 +6,11 @@
 mod cores;
 mod role;
 
-use crate::admin::fourletter::STATUS;
 use crate::background::BackgroundThreads;
 use crate::channel::commit_ring::CommitProducer;
 use crate::channel::mesh::{ByteConsumer, SlotProducer};
 use crate::control::{CoreMessage, CoreReport, FourLetterRequest, FourLetterRequester, PipelineMessage, ServerShared};
 use crate::lifecycle::{LifecycleEvent, die, restart};
-use crate::link_survey::add_links;
 use crate::os::files::FileDisk;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::{DurableClusterState, PeerAddress, PeerLink, SharedClusterState};
@@ -292,9 +290,7 @@ impl PipelineDriver {
     /// Passes a peer's four-letter command to the admin thread, which posts the response back.
     fn serve_query(&self, IncomingQuery { peer, id, word, argument }: IncomingQuery) {
         let server = self.server.clone();
-        let links = self.peers.as_ref().filter(|_| word == STATUS).map(PeerLinkDriver::linked);
         let respond = move |text| {
-            let text = if let Some(links) = &links { add_links(text, links) } else { text };
             server.post_pipeline(PipelineMessage::PeerQuery(PeerQueryMessage(QueryAction::Respond { peer, id, text })));
         };
         let request = FourLetterRequest { asker: FourLetterRequester::Peer(Box::new(respond)), word, argument };
@@ -310,7 +306,8 @@ impl PipelineDriver {
     }
 
     /// Adds the stats that only the pipeline has to `report`: log and quorum latencies, memory use, queue sizes and peers.
-    pub(crate) fn report_times(&self, report: &mut CoreReport) {
+    pub(crate) fn report_times(&self, report: &mut CoreReport, now: ClockReading) {
+        report.details = self.status_details(now);
         report.log = Log { sessions_expired: self.pipeline.sequencer().sessions_expired(), ..self.pipeline.timeline().log().clone() };
         report.tree_bytes = self.pipeline.tree().memory_bytes() as u64;
         report.is_tree_full = self.pipeline.sequencer().is_tree_full();
@@ -338,6 +335,7 @@ impl PipelineDriver {
             // The requester may be gone.
             PipelineMessage::BackupSource(to) => drop(to.send(self.pipeline.backup_source())),
             PipelineMessage::EndLocalSession(session, to) => drop(to.send(self.pipeline.end_local_session(session, now))),
+            PipelineMessage::MoveLeadership(place, to) => _ = to.send(self.pipeline.move_leadership(place, now)),
             PipelineMessage::PeerQuery(PeerQueryMessage(action)) => self.peers.as_mut().map_or((), |peers| peers.query(action)),
             PipelineMessage::ServerList(list) => {
                 self.peers().connector().set_server_list(&list);

@@ -1,12 +1,14 @@
 //! Tracks the role that the sequencer reports: logs changes, times elections, and tells other threads whether clients are served.
 
 use super::PipelineDriver;
+use crate::admin::details::StatusDetails;
 use crate::admin::status::ListChangeStatus;
 use crate::admin::stop_check::NOT_ADMITTED;
 use crate::admin::{Learner, ReplicationStats, ServerMode};
 use crate::lifecycle::LifecycleEvent;
 use crate::peer::driver::PeerLinkDriver;
 use crate::peer::links::PeerConnector;
+use falconer_core::peer::HandshakeRefusal;
 use falconer_core::pipeline::ClockReading;
 use falconer_core::sequencer::{PendingListChange, SequencerStats};
 use falconer_core::timing::LatencyHistogram;
@@ -104,7 +106,7 @@ impl PipelineDriver {
         }
     }
 
-    /// Returns a duplicate server id, or else the reason why this server is not ready.
+    /// Returns a duplicate server id, or else the reason why this server is not ready, or else the peers that have another history.
     fn obstacle(&self) -> Option<String> {
         let links = self.peers.as_ref().map(PeerLinkDriver::connector);
         links.and_then(PeerConnector::id_conflict).or_else(|| {
@@ -112,9 +114,10 @@ impl PipelineDriver {
             if node.takes_clients() && !node.has_started() {
                 return Some(NOT_ADMITTED.into());
             }
-            let mut reasons = vec![node.no_leader_reason()?];
-            reasons.extend(links.into_iter().flat_map(PeerConnector::refusals));
-            Some(reasons.join("; "))
+            let no_leader = node.no_leader_reason();
+            let is_shown = |refusal| no_leader.is_some() || matches!(refusal, HandshakeRefusal::Cluster { .. });
+            let refusals = links.map_or(Vec::new(), |links| links.refusals(is_shown));
+            Some(no_leader.into_iter().chain(refusals).collect::<Vec<_>>().join("; ")).filter(|reasons| !reasons.is_empty())
         })
     }
 
@@ -146,6 +149,19 @@ impl PipelineDriver {
             self.role_tracker.leader = leader;
             self.server.set_leader(leader);
         }
+    }
+
+    pub(super) fn status_details(&self, now: ClockReading) -> StatusDetails {
+        let (zab, tracker) = (self.pipeline.sequencer().zab(), &self.role_tracker);
+        let details = |peers: &PeerLinkDriver| StatusDetails {
+            links: Some(peers.linked()),
+            priority: Some(zab.priority()),
+            preferred_leader: zab.preferred_leader_note(),
+            logged_zxid: zab.appended().zxid,
+            known_zxid: zab.known_commit(),
+            leaderless_ms: (!tracker.has_leader && tracker.since_ms > 0).then(|| now.ms - tracker.since_ms),
+        };
+        self.peers.as_ref().map(details).unwrap_or_default()
     }
 
     /// Returns the replication status, or `None` for a standalone server.

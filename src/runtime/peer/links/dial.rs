@@ -111,7 +111,7 @@ fn record_outcome(shared: &ConnectorState, peer: u16, failure: Option<&LinkFailu
     match failure {
         // The peer dials, so the listener learns of any refusal.
         Some(LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Direction))) => {}
-        Some(LinkFailure::Refused(refusal)) => drop(shared.refusals().insert(peer, refusal.to_string())),
+        Some(LinkFailure::Refused(refusal)) => drop(shared.refusals().insert(peer, (*refusal, Instant::now()))),
         _ => drop(shared.refusals().remove(&peer)),
     }
 }
@@ -138,7 +138,11 @@ fn attempt(
     if matches!(outcome, Err(LinkFailure::Late)) {
         shared.set_handshake_timeout(2 * timeout);
     }
-    let outcome = outcome?;
+    let outcome = outcome.map_err(|failure| match (&failure, handshake.cluster_mismatch()) {
+        // The two ids say more than the peer's code.
+        (LinkFailure::Refused(HandshakeRefusal::ByPeer(RemoteRefusal::Cluster)), Some(mismatch)) => LinkFailure::Refused(mismatch),
+        _ => failure,
+    })?;
     handshake.id_verdict().map_or(Ok((stream, outcome, tls)), |verdict| Err(LinkFailure::Id(verdict)))
 }
 

@@ -186,8 +186,8 @@ fn accept_handshake(shared: &ConnectorState, stream: &TcpStream, address: IpAddr
     // The claimed id is unverified, so it labels the message only if it is a known peer's.
     let peer = handshake.claimed().filter(|server| known.contains(server));
     // The cluster ids are compared after the proof, so this refusal concerns the real peer.
-    if let (Some(peer), LinkFailure::Refused(HandshakeRefusal::Cluster { .. })) = (peer, &failure) {
-        shared.refusals().insert(peer, why.clone());
+    if let (Some(peer), LinkFailure::Refused(refusal @ HandshakeRefusal::Cluster { .. })) = (handshake.claimed(), &failure) {
+        shared.refusals().insert(peer, (*refusal, std::time::Instant::now()));
     }
     shared.log_failure(LinkFailureSource::Visitor(address), LinkFailureKind::from(&failure), peer, Some(&address.to_string()), &why);
     None
