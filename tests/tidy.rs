@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 /// Source directories whose top-level modules must not import each other in cycles.
 const ACYCLIC: &[&str] =
     &["src/auth/", "src/cli/", "src/client/", "src/config/", "src/core/", "src/host/", "src/runtime/", "src/wire/", "loadgen/src/"];
+/// Modules whose files must not import each other in cycles.
+const ACYCLIC_FILES: &[&str] = &["src/core/log/"];
 
 /// Code that uses no clock, file, socket, thread or random source.
 const DETERMINISTIC: &[&str] = &["src/wire/", "src/auth/", "src/client/", "src/core/"];
@@ -100,13 +102,24 @@ fn every_file_has_a_module_comment() {
 
 #[test]
 fn modules_do_not_import_each_other_in_cycles() {
-    for directory in ACYCLIC {
+    for directory in ACYCLIC.iter().chain(ACYCLIC_FILES) {
         let mut left = imports(directory);
         assert!(left.values().any(|used| !used.is_empty()), "found no imports in {directory}");
         while let Some(leaf) = left.keys().find(|module| left[*module].iter().all(|used| !left.contains_key(used))).cloned() {
             left.remove(&leaf);
         }
         assert!(left.is_empty(), "these modules of {directory} are in a cycle or depend on one: {left:?}");
+    }
+}
+
+/// An import through a re-export in `mod.rs` could hide a cycle.
+#[test]
+fn files_without_cycles_name_the_files_that_they_import() {
+    for directory in ACYCLIC_FILES {
+        let imports = imports(directory);
+        for (file, used) in &imports {
+            assert!(used.iter().all(|name| imports.contains_key(name)), "{directory}{file}.rs imports {used:?}, which are not all files");
+        }
     }
 }
 

@@ -3,19 +3,14 @@
 //! The superblock is written last. A directory with no superblock and no sign of use is an interrupted format and can be formatted again. A
 //! directory that contains data or foreign files is never modified.
 
+use super::directory::{FORMAT_MARKER, read_superblock};
 use super::disk::{Disk, Errno};
-use super::recovery::{RecoveryError, io, read_superblock};
-use super::segment::{self, SEGMENT_BYTES_MIN, file_name, slot_of};
+use super::error::{RecoveryError, io};
+use super::segment::{self, SEGMENT_BYTES_MIN, SLOTS_AT_FORMAT, file_name, slot_of};
 use super::snapshot::{self, SnapshotPointer};
 use super::superblock::{self, Superblock};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::version;
-
-/// Number of segments that formatting creates.
-pub const SLOTS_AT_FORMAT: u32 = 2;
-
-/// Marker file that exists while formatting is in progress. It distinguishes an interrupted format from foreign files.
-const FORMAT_MARKER: &str = "formatting";
 
 /// Identity and geometry of a new data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,11 +105,6 @@ pub(super) fn finish<D: Disk>(
 fn remove_snapshots<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
     let names = disk.list().map_err(|e| io(disk, "", 0, e))?;
     names.iter().filter(|name| snapshot::zxid_of(name).is_some()).try_for_each(|name| disk.remove(name).map_err(|e| io(disk, name, 0, e)))
-}
-
-/// Returns whether formatting was interrupted, with or without a snapshot.
-pub(super) fn is_unfinished<D: Disk>(disk: &D) -> Result<bool, Errno> {
-    Ok(disk.open(FORMAT_MARKER)?.is_some())
 }
 
 /// Creates the format marker. Without it or a superblock, files with Falconer's names are foreign and are never overwritten.

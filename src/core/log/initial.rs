@@ -3,24 +3,24 @@
 //! The log grows while the directory has no superblock, so completing the format takes the same time whatever the directory holds. The
 //! caller also gets the result of recovery without reading anything back.
 
+use super::directory::{has_no_superblock, is_unfinished};
 use super::disk::{Disk, Errno};
-use super::format::{self, FormatOptions, SLOTS_AT_FORMAT};
-use super::recovery::{RecoveredLog, RecoveryError, io};
+use super::error::{RecoveryError, io};
+use super::format::{self, FormatOptions};
+use super::recovery::RecoveredLog;
 use super::scan::LogSegment;
-use super::segment::{self, FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
+use super::segment::{self, FIRST_FRAME, LocalHeader, LogLocation, SLOTS_AT_FORMAT, SegmentHeader, file_name};
 use super::snapshot::SnapshotPointer;
-use super::superblock::{Superblock, SuperblockError};
 use super::verify::LogGrowth;
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 
+pub use super::directory::{TAKEOVER_MARKER, is_unsealed_takeover};
+
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Generation of the first segment, which is above the log floor of a directory with an initial snapshot.
 const FIRST_GENERATION: u64 = 2;
-
-/// Marks the directory of a shadow server. The file is empty until a switch writes data, and then holds the attempt as a little-endian i64.
-pub const TAKEOVER_MARKER: &str = "takeover";
 
 /// The log of a prepared directory that holds a snapshot but no superblock yet.
 pub struct InitialLog {
@@ -117,14 +117,8 @@ impl InitialLog {
 
 /// Empties a directory whose format was interrupted, including an [`InitialLog`]. Any other directory is left unchanged.
 pub fn discard_unfinished<D: Disk>(disk: &D) -> Result<(), RecoveryError> {
-    let discard = || if has_no_superblock(disk) && format::is_unfinished(disk)? { format::unformat(disk) } else { Ok(()) };
+    let discard = || if has_no_superblock(disk) && is_unfinished(disk)? { format::unformat(disk) } else { Ok(()) };
     discard().map_err(|errno| io(disk, "", 0, errno))
-}
-
-/// Returns whether the directory belongs to a takeover that has not sealed it. Its files may lack acknowledged writes.
-pub fn is_unsealed_takeover<D: Disk>(disk: &D) -> Result<bool, RecoveryError> {
-    let is_marked = || Ok(disk.open(TAKEOVER_MARKER)?.is_some() && format::is_unfinished(disk)?);
-    Ok(has_no_superblock(disk) && is_marked().map_err(|errno| io(disk, TAKEOVER_MARKER, 0, errno))?)
 }
 
 /// Empties the directory if [`is_unsealed_takeover`].
@@ -134,10 +128,6 @@ pub fn discard_unsealed_takeover<D: Disk>(disk: &D) -> Result<(), RecoveryError>
         discarded.map_err(|errno| io(disk, TAKEOVER_MARKER, 0, errno))?;
     }
     Ok(())
-}
-
-fn has_no_superblock<D: Disk>(disk: &D) -> bool {
-    matches!(Superblock::read(disk), Ok(None) | Err(SuperblockError::Lost))
 }
 
 #[cfg(test)]

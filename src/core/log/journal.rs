@@ -13,9 +13,9 @@
 //! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A disk failure ends the
 //! process. After any other error the whole write is repeated until it succeeds. The journal reads no clock and does no I/O.
 
-use super::LogJob;
 use super::disk::Errno;
 use super::feed::LogReaderMap;
+use super::job::LogJob;
 use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
@@ -27,6 +27,7 @@ use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::zxid::Zxid;
 use std::sync::Arc;
 
+pub use super::error::DiskFailure;
 pub use super::write_buffer::LogWriteBuffer;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -34,15 +35,6 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Identifies a write until it completes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogWriteId(pub u64);
-
-/// A failed disk operation. The process exits with the corresponding exit code.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("cannot write {file} at byte {offset}: {errno}")]
-pub struct DiskFailure {
-    pub file: String,
-    pub offset: u64,
-    pub errno: Errno,
-}
 
 /// An action for the event loop.
 pub enum JournalEffect {
@@ -235,7 +227,7 @@ impl Journal {
         if rotates {
             let block = LogWriteBuffer::Block(Arc::new(segment.block_after(self.space.previous())));
             self.issue(LogWriteKind::Header(frame), &segment, 0, block, out);
-            self.space.pump(self.durable.zxid, self.now_ms, out);
+            self.start_due_job(self.now_ms, out);
         } else {
             self.issue(LogWriteKind::Batches, &segment, self.end, frame, out);
         }
@@ -290,7 +282,7 @@ impl Journal {
         }
         let LogWriteInFlight { kind, void, .. } = flight;
         match kind {
-            _ if void => self.space.pump(self.durable.zxid, now_ms, out),
+            _ if void => self.start_due_job(now_ms, out),
             LogWriteKind::Header(frame) => {
                 self.space.begun();
                 let segment = *self.space.current().expect("the segment was just started");
@@ -301,7 +293,7 @@ impl Journal {
                 self.durable = self.appended;
                 self.unmarked_since_ms = Some(now_ms);
                 out.push(JournalEffect::Durable(self.durable));
-                self.space.pump(self.durable.zxid, now_ms, out);
+                self.start_due_job(now_ms, out);
             }
         }
     }
@@ -328,7 +320,7 @@ impl Journal {
         self.space.truncate(to);
         (self.appended, self.durable) = (to, to);
         self.void_write_in_flight();
-        self.space.pump(self.durable.zxid, self.now_ms, out);
+        self.start_due_job(self.now_ms, out);
     }
 
     /// Voids the write in flight and cancels the pending durability mark.
@@ -352,7 +344,7 @@ impl Journal {
         if self.space.promise(promise, empty) {
             out.push(JournalEffect::Promised(promise));
         }
-        self.space.pump(self.durable.zxid, self.now_ms, out);
+        self.start_due_job(self.now_ms, out);
     }
 
     /// Persists the acknowledgement watermarks of as many disks as fit in the superblock.
@@ -361,7 +353,7 @@ impl Journal {
             self.space.remember(disks);
             // The first voters of a bootstrap share the write of the promise that follows.
             if disks.is_empty() || disks.iter().any(|seen| seen.zxid > Zxid::ZERO) {
-                self.space.pump(self.durable.zxid, self.now_ms, out);
+                self.start_due_job(self.now_ms, out);
             }
         }
     }
@@ -388,7 +380,7 @@ impl Journal {
         }
         self.space.install(pointer);
         self.void_write_in_flight();
-        self.space.pump(self.durable.zxid, self.now_ms, out);
+        self.start_due_job(self.now_ms, out);
     }
 
     fn fail(&mut self, failure: DiskFailure, out: &mut Vec<JournalEffect>) {
@@ -403,7 +395,7 @@ impl Journal {
         if self.failed {
             return;
         }
-        self.space.pump(self.durable.zxid, now_ms, out);
+        self.start_due_job(now_ms, out);
         if let Some(LogWriteInFlight { op, slot, offset, frame, repeat_at_ms, .. }) = &mut self.in_flight
             && repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_some()
         {
@@ -431,7 +423,7 @@ impl Journal {
             (self.appended, self.durable) = (pointer.position, pointer.position);
             out.push(JournalEffect::Installed(pointer));
         }
-        self.space.pump(self.durable.zxid, now_ms, out);
+        self.start_due_job(now_ms, out);
     }
 
     /// Returns whether a snapshot is due and none is in progress.
@@ -460,6 +452,10 @@ impl Journal {
                 return self.fail(DiskFailure { file, offset: 0, errno }, out);
             }
         }
-        self.space.pump(self.durable.zxid, now_ms, out);
+        self.start_due_job(now_ms, out);
+    }
+
+    fn start_due_job(&mut self, now_ms: u64, out: &mut Vec<JournalEffect>) {
+        out.extend(self.space.start_due_job(self.durable.zxid, now_ms).map(JournalEffect::Background));
     }
 }

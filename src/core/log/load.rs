@@ -1,7 +1,8 @@
 //! Reads the recovered history: first the snapshot's chunks, then every later batch. The caller's closures build the state from them.
 
 use super::disk::Disk;
-use super::recovery::{RecoveredLog, RecoveryError, io, to_recovery_error};
+use super::error::{RecoveryError, io, to_recovery_error};
+use super::recovery::RecoveredLog;
 use super::scan::{ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::file_name;
 use super::snapshot;

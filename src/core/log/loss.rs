@@ -1,7 +1,8 @@
 //! Reports the data that would be lost by discarding the log from its first corruption on, for `falconer recover --show`. Read-only.
 
 use super::disk::Disk;
-use super::recovery::{LogCorruption, RecoveredLog, RecoveryError, inspect, to_recovery_error};
+use super::error::{LogCorruption, RecoveryError, to_recovery_error};
+use super::recovery::{RecoveredLog, inspect};
 use super::scan::{SegmentReader, any_headers};
 use super::segment::{LocalHeader, file_name};
 use super::slots::SegmentSlots;

@@ -26,7 +26,10 @@
 //! `recovery` and `load` run at startup and `Journal` runs afterwards. `feed`, `outgoing` and `incoming` exchange data with peers on a
 //! background thread. Transactions and snapshot contents are opaque to this module.
 
+mod corrupt_range;
+mod directory;
 pub mod disk;
+mod error;
 pub mod feed;
 mod format;
 pub mod incoming;
@@ -57,6 +60,8 @@ mod write_buffer;
 #[cfg(test)]
 pub(crate) mod tests;
 
+#[doc(hidden)]
+pub use directory::is_data_file;
 pub use job::LogJob;
 pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteId};
 #[doc(hidden)]
@@ -65,9 +70,3 @@ pub use repair as mend;
 pub use room::DiskRoom;
 pub use space::LogConfig;
 pub use superblock::{AckWatermark, EpochPromise};
-
-/// Returns whether `name` is that of a superblock, a segment or a snapshot. Other files in the directories belong to the operator.
-#[doc(hidden)]
-pub fn is_data_file(name: &str) -> bool {
-    superblock::FILES.contains(&name) || segment::slot_of(name).is_some() || snapshot::zxid_of(name).is_some()
-}

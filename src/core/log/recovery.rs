@@ -9,100 +9,29 @@
 //! ```
 //! Corruption is reported as an error and never skipped. Members of an ensemble fetch the corrupt part from peers; see `repair`.
 
+use super::corrupt_range::CorruptRange;
+use super::directory::{is_data_file, read_superblock};
 use super::disk::{Disk, Errno};
-use super::initial::is_unsealed_takeover;
-use super::is_data_file;
-use super::repair::CorruptRange;
-use super::scan::{LogSegment, ScanFault, ScanFaultKind};
-use super::segment::{LocalHeader, SEGMENT_BYTES_SERVING_MIN, SegmentHeader, file_name, read_start, slot_of};
+use super::error::{corrupt, io};
+use super::scan::LogSegment;
+use super::segment::{SEGMENT_BYTES_SERVING_MIN, SegmentHeader, file_name};
 use super::slots::SegmentSlots;
 use super::snapshot::{self, SnapshotFileError, SnapshotPointer};
-use super::superblock::{self, EpochPromise, Superblock, SuperblockError};
+use super::superblock::{self, EpochPromise, Superblock};
 use super::verify::{LogGrowth, check_no_hidden_frames, scan_log};
 use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::{BatchError, LogPosition};
+use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::BLOCK_BYTES;
 use falconer_wire::version;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeSet;
 
-use super::format::is_unfinished;
-pub use super::format::{FormatOptions, SLOTS_AT_FORMAT, format, format_with_snapshot, prepare, unformat};
+pub use super::error::{LogCorruption, RecoveryError};
+pub use super::format::{FormatOptions, format, format_with_snapshot, prepare, unformat};
+pub use super::segment::SLOTS_AT_FORMAT;
 
 /// A starting server scans this many segments before its snapshot, so that a peer that lags a little needs no snapshot.
 const OLDER_SEGMENTS_SCANNED: usize = 4;
-
-/// The reason why the data directory cannot be used. Nothing has been modified.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RecoveryError {
-    #[error("{directory} contains no data")]
-    Unformatted { directory: String },
-    #[error(
-        "an import, a restore or a takeover into {directory} was interrupted: run it again. Nothing was changed. For a takeover, start \
-         `falconer takeover shadow`, which finds out whether ZooKeeper or Falconer has the current data"
-    )]
-    Unfinished { directory: String },
-    #[error("{directory} already contains data")]
-    Formatted { directory: String },
-    #[error("{path}: {bad}, but a log or snapshots exist")]
-    Superblock { path: String, bad: SuperblockError },
-    #[error("{path}: I/O error at byte {offset}: {errno}{}", space_needed(*errno))]
-    Io { path: String, offset: u64, errno: Errno },
-    #[error("{path} belongs to {what}")]
-    Foreign { path: String, what: &'static str },
-    #[error("{path}: {bad}")]
-    Version { path: String, bad: SuperblockError },
-    #[error("{path}: written by a newer version")]
-    Newer { path: String },
-    #[error("{0}")]
-    Corrupt(LogCorruption),
-    #[error("{path}: {bad}, and the log does not reach back far enough to recover without it")]
-    Snapshot { path: String, bad: SnapshotFileError },
-}
-
-fn space_needed(errno: Errno) -> String {
-    let mib = (SLOTS_AT_FORMAT as usize * falconer_wire::limits::SEGMENT_BYTES) >> 20;
-    if errno.is_full() { format!(". An empty log takes {mib} MiB, and more as it grows") } else { String::new() }
-}
-
-impl RecoveryError {
-    /// Returns a description if the error is corruption, which means that the disk works and peers may still have the data.
-    pub fn damage(&self) -> Option<String> {
-        match self {
-            RecoveryError::Corrupt(LogCorruption { path, offset, after, why, .. }) => {
-                Some(format!("{path}: corrupt at byte {offset}, after zxid {after}: {why}"))
-            }
-            RecoveryError::Superblock { bad: SuperblockError::Lost | SuperblockError::Fork(_), .. } => Some(self.to_string()),
-            RecoveryError::Snapshot { bad, .. } if !matches!(bad, SnapshotFileError::Io(_)) => Some(self.to_string()),
-            _ => None,
-        }
-    }
-}
-
-/// The location and cause of corruption in durable data.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LogCorruption {
-    pub slot: u32,
-    pub path: String,
-    pub directory: String,
-    pub offset: u64,
-    /// The last zxid before the corruption.
-    pub after: Zxid,
-    pub why: &'static str,
-}
-
-impl std::fmt::Display for LogCorruption {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let LogCorruption { path, offset, after, why, directory, .. } = self;
-        write!(f, "{path}: corrupt at byte {offset}, after zxid {after}: {why}. Nothing was changed. ")?;
-        let log_dir = path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| parent != directory);
-        let log_dir = log_dir.map_or(String::new(), |log_dir| format!(" --log-dir {log_dir}"));
-        write!(
-            f,
-            "`falconer recover --data-dir {directory}{log_dir} --show` reports the data that would be lost by discarding the corrupt part"
-        )
-    }
-}
 
 /// The state recovered from a data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -388,63 +317,6 @@ pub(super) fn inspect_with<D: Disk>(
         hole: None,
         spare,
     })
-}
-
-pub(super) fn io<D: Disk>(disk: &D, name: &str, offset: u64, errno: Errno) -> RecoveryError {
-    RecoveryError::Io { path: disk.path(name), offset, errno }
-}
-
-pub(super) fn corrupt<D: Disk>(disk: &D, slot: u32, offset: u64, after: Zxid, why: &'static str) -> RecoveryError {
-    let path = disk.path(&file_name(slot));
-    RecoveryError::Corrupt(LogCorruption { slot, path, directory: disk.directory(), offset, after, why })
-}
-
-/// Converts a scan fault into a recovery error.
-pub(super) fn to_recovery_error<D: Disk>(disk: &D, slot: u32, after: Zxid, fault: ScanFault) -> RecoveryError {
-    let path = disk.path(&file_name(slot));
-    match fault.kind {
-        ScanFaultKind::Io(errno) => RecoveryError::Io { path, offset: fault.offset, errno },
-        ScanFaultKind::Batch(BatchError::Format(_)) => RecoveryError::Newer { path },
-        ScanFaultKind::Batch(_) => corrupt(disk, slot, fault.offset, after, "a batch with a valid checksum is malformed"),
-        ScanFaultKind::Inconsistent(why) => corrupt(disk, slot, fault.offset, after, why),
-    }
-}
-
-pub(super) fn read_superblock<D: Disk>(disk: &D) -> Result<(Superblock, usize), RecoveryError> {
-    let path = disk.path(superblock::FILE_NAME);
-    match Superblock::read(disk) {
-        Ok(Some(found)) => Ok(found),
-        Err(SuperblockError::Io(errno)) => Err(RecoveryError::Io { path, offset: 0, errno }),
-        Err(bad @ SuperblockError::Fork(_)) => Err(RecoveryError::Superblock { path, bad }),
-        Err(bad @ SuperblockError::Version(_)) => Err(RecoveryError::Version { path, bad }),
-        Ok(None) | Err(SuperblockError::Lost) => Err(without_superblock(disk)?),
-    }
-}
-
-/// Classifies a directory without a superblock. Formatting writes it last, so a directory with no sign of use is merely unformatted.
-fn without_superblock<D: Disk>(disk: &D) -> Result<RecoveryError, RecoveryError> {
-    let (directory, path) = (disk.directory(), disk.path(superblock::FILE_NAME));
-    if is_unsealed_takeover(disk)? {
-        return Ok(RecoveryError::Unfinished { directory });
-    }
-    let names = disk.list().map_err(|e| io(disk, superblock::FILE_NAME, 0, e))?;
-    for name in names.iter().filter(|name| slot_of(name).is_some()) {
-        if segment_was_used(disk, name).map_err(|e| io(disk, name, 0, e))? {
-            return Ok(RecoveryError::Superblock { path, bad: SuperblockError::Lost });
-        }
-    }
-    let has_snapshot = names.iter().any(|name| snapshot::zxid_of(name).is_some());
-    let unfinished = is_unfinished(disk).map_err(|e| io(disk, "", 0, e))?;
-    Ok(match (has_snapshot, unfinished) {
-        (false, _) => RecoveryError::Unformatted { directory },
-        (true, true) => RecoveryError::Unfinished { directory },
-        (true, false) => RecoveryError::Superblock { path, bad: SuperblockError::Lost },
-    })
-}
-
-fn segment_was_used<D: Disk>(disk: &D, name: &str) -> Result<bool, Errno> {
-    let Some(blocks) = read_start(disk, name)? else { return Ok(false) };
-    Ok(SegmentHeader::decode(&blocks[..BLOCK_BYTES]).is_some() || LocalHeader::decode(&blocks[BLOCK_BYTES..]).is_some())
 }
 
 /// Snapshot files in the directory, oldest first.

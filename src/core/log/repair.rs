@@ -8,13 +8,12 @@
 //! ```
 //! Corruption whose contents the hash chain does not identify is not repaired here.
 
-use super::DiskFailure;
+use super::directory::read_superblock;
 use super::disk::{Disk, Errno};
+use super::error::{LogCorruption, RecoveryError, to_recovery_error};
 use super::feed::{LogReadError, LogReaderMap};
 use super::load::copy;
-use super::recovery::{
-    LogCorruption, RecoveredLog, RecoveryError, SnapshotVerdict, read_superblock, sync_and_inspect, to_recovery_error, without_verdict,
-};
+use super::recovery::{RecoveredLog, SnapshotVerdict, sync_and_inspect, without_verdict};
 use super::scan::{LogSegment, ScanFault, ScanFaultKind, ScanStep, SegmentReader, SegmentScan};
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::slots::SegmentSlots;
@@ -23,72 +22,10 @@ use super::verify;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchHeader, LOCAL_HEADER_BYTES, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;
-use falconer_wire::zxid::Zxid;
-use std::fmt;
+
+pub use super::corrupt_range::{CorruptRange, MissingBatch};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-
-/// Identifies a missing batch: the last one before zxid `before`, with chain hash `chain`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MissingBatch {
-    pub before: Zxid,
-    pub chain: u128,
-}
-
-impl MissingBatch {
-    fn last_of(position: LogPosition) -> MissingBatch {
-        MissingBatch { before: position.zxid.next(), chain: position.chain }
-    }
-
-    /// Identifies the predecessor of `batch`.
-    pub fn before(batch: &BatchHeader) -> MissingBatch {
-        MissingBatch { before: batch.first_zxid, chain: batch.prev_chain }
-    }
-
-    /// Returns whether the missing batch comes after `position`, a batch boundary of the same log.
-    fn is_after(&self, position: LogPosition) -> bool {
-        position.zxid < self.before && position.chain != self.chain
-    }
-}
-
-/// A range of a segment that was durable and is now corrupt.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CorruptRange {
-    segment: SegmentHeader,
-    from: u64,
-    to: u64,
-    /// True if the log continues at `to`. Otherwise it continues in the next segment, and the rest of this one is irrelevant.
-    log_continues: bool,
-    /// The last batch before the range.
-    pub after: LogPosition,
-    /// The last batch in the range, or the preceding batch if the range held none.
-    pub last: MissingBatch,
-}
-
-impl CorruptRange {
-    /// Returns an upper bound of the log space that the missing batches occupied.
-    pub fn bytes(&self) -> u64 {
-        self.to - self.from
-    }
-
-    /// Returns the failure to report if writing the repair fails.
-    pub fn failure(&self, errno: Errno) -> DiskFailure {
-        DiskFailure { file: file_name(self.segment.slot), offset: self.from, errno }
-    }
-}
-
-impl fmt::Display for CorruptRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CorruptRange { segment, from, after, last, .. } = self;
-        write!(
-            f,
-            "{} is corrupt at byte {from}: the transactions after zxid {} and before {} are missing",
-            file_name(segment.slot),
-            after.zxid,
-            last.before
-        )
-    }
-}
 
 /// Like [`super::recovery::open_as`], for a member of an ensemble. Corruption that peers can repair is not an error: the result then has a
 /// [`CorruptRange`] and no history.

@@ -25,6 +25,8 @@ pub const SEGMENT_BYTES_MIN: u64 = 4 * BLOCK_BYTES as u64;
 pub const SEGMENT_BYTES_SERVING_MIN: u64 = 16 << 20;
 const _: () = assert!((FRAME_BYTES_BASIC_MAX + TXN_GROWTH_BYTES_MAX + 4 * BLOCK_BYTES) as u64 <= SEGMENT_BYTES_SERVING_MIN);
 const _: () = assert!(SEGMENT_BYTES as u64 >= SEGMENT_BYTES_SERVING_MIN);
+/// Number of segments that formatting creates.
+pub const SLOTS_AT_FORMAT: u32 = 2;
 /// Maximum number of slots. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
 

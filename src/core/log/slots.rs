@@ -4,7 +4,7 @@
 //! outside that chain is blank: never used, disconnected from the chain, truncated, or below the superblock's log floor.
 
 use super::disk::Disk;
-use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
+use super::error::{RecoveryError, corrupt, io, to_recovery_error};
 use super::release;
 use super::scan::SegmentReader;
 use super::segment::{SLOTS_MAX, SegmentHeader, file_name, read_start, slot_of};

@@ -4,7 +4,9 @@
 //! obsolete is on stable storage: a superblock, or the header of the segment that follows a truncation.
 
 use super::disk::Errno;
+use super::error::DiskFailure;
 use super::feed::LogReaderMap;
+use super::job::LogJob;
 use super::recovery::RecoveredLog;
 use super::release;
 use super::retention::HistoryRetention;
@@ -15,7 +17,6 @@ use super::segment::{SLOTS_MAX, SegmentHeader};
 use super::snapshot::SnapshotPointer;
 use super::superblock::{AckWatermark, EpochPromise, SEEN_MAX, Superblock};
 use super::verify::LogGrowth;
-use super::{DiskFailure, JournalEffect, LogJob};
 use falconer_wire::batch::{BatchHeader, LogPosition};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
@@ -442,14 +443,14 @@ impl LogSpace {
         self.repeat_at_ms
     }
 
-    /// Starts the next job if one is due and none is running.
-    pub(super) fn pump(&mut self, durable_zxid: Zxid, now_ms: u64, out: &mut Vec<JournalEffect>) {
+    /// Returns the job to run, if one is due and none is running.
+    pub(super) fn start_due_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {
         if self.job.is_none() {
             self.job = self.next_job(durable_zxid, now_ms);
         } else if self.repeat_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
-            return;
+            return None;
         }
-        out.extend(self.job.clone().map(JournalEffect::Background));
+        self.job.clone()
     }
 
     fn next_job(&mut self, durable_zxid: Zxid, now_ms: u64) -> Option<LogJob> {

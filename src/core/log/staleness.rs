@@ -3,9 +3,12 @@
 //! The superblock and the log constrain each other. An epoch is promised and a slot is counted before the log uses them, and a watermark
 //! is written only after the log has reached it. A complete old copy of all files cannot be detected here.
 
+use super::directory::read_superblock;
 use super::disk::Disk;
-use super::recovery::{LogCorruption, RecoveredLog, SLOTS_AT_FORMAT, inspect_with, read_superblock};
+use super::error::LogCorruption;
+use super::recovery::{RecoveredLog, inspect_with};
 use super::scan::SegmentReader;
+use super::segment::SLOTS_AT_FORMAT;
 use super::snapshot;
 use super::superblock::Superblock;
 use falconer_wire::zxid::Zxid;

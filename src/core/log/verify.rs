@@ -4,7 +4,7 @@
 //! starting server scans only the last few, and a peer that lags further gets the snapshot. The others are verified when they are read.
 
 use super::disk::Disk;
-use super::recovery::{RecoveryError, corrupt, io, to_recovery_error};
+use super::error::{RecoveryError, corrupt, io, to_recovery_error};
 use super::scan::{LogSegment, ScanEnd, ScanFault, ScanStep, SegmentReader, SegmentScan, any_headers};
 use super::segment::{FIRST_FRAME, SegmentHeader, file_name};
 use super::superblock::Superblock;

@@ -1,8 +1,8 @@
 //! Full-disk tests: deletes can still be logged, growth is rejected, and the log recovers automatically once space is available.
 
+use crate::log::LogJob;
 use crate::log::snapshot::SnapshotPointer;
 use crate::log::space::{LogConfig, LogSpace};
-use crate::log::{JournalEffect, LogJob};
 use crate::testing::disk::{DiskFault, SimDisk};
 use crate::testing::log_model::{CONFIG, LogModel, LogTestServer, batch_of, start};
 use falconer_wire::batch::LogPosition;
@@ -59,12 +59,11 @@ fn low_space_is_reported_before_the_disk_is_full() {
 fn a_log_without_a_free_slot_prepares_one_in_larger_steps() {
     let found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
     let first_step = |free_slots: usize| {
-        let (mut space, mut effects) = (LogSpace::new(&found, LogConfig { slots: 9, prepare_bytes: 4096, ..CONFIG }, 1), Vec::new());
+        let mut space = LogSpace::new(&found, LogConfig { slots: 9, prepare_bytes: 4096, ..CONFIG }, 1);
         while space.available() > free_slots {
             space.take(LogPosition { zxid: Zxid(5), chain: 0 });
         }
-        space.pump(Zxid::ZERO, 0, &mut effects);
-        let [JournalEffect::Background(LogJob::PrepareSegment { to, .. })] = effects[..] else { panic!("no segment is prepared") };
+        let Some(LogJob::PrepareSegment { to, .. }) = space.start_due_job(Zxid::ZERO, 0) else { panic!("no segment is prepared") };
         to
     };
     assert!(first_step(1) == 4096 && first_step(0) > 4 * 4096);
