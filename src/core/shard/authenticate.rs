@@ -4,6 +4,8 @@
 
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, KerberosTokenState, SaslState, split_header};
+use super::context::ShardContext;
+use super::login_throttle::LoginThrottle;
 use super::scheduler::WaitReason;
 use super::{Shard, ShardAction};
 use crate::acl::identities::Identities;
@@ -23,37 +25,130 @@ use std::rc::Rc;
 /// Retry delay when too many Kerberos tokens are being verified.
 const TOKEN_RETRY_MS: u64 = 2;
 
-impl Shard {
+#[derive(Default)]
+pub(super) struct Authenticator {
+    login_throttle: LoginThrottle,
+    kerberos_tokens_in_flight: usize,
+}
+
+impl Authenticator {
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        self.login_throttle.tidy(now_ms);
+    }
+
     /// Handles an auth packet or a SASL token.
-    pub(super) fn on_credentials(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
+    pub(super) fn on_credentials(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
-        if !self.may_serve(conn, frame) {
+        if !ctx.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
-        if op == opcode::AUTH { self.on_auth_packet(conn, xid, body) } else { self.on_sasl_token(conn, xid, body) }?;
-        self.metrics.sample(conn, &conn.ids, frame, 0, 0, self.now_us);
+        if op == opcode::AUTH { self.on_auth_packet(ctx, conn, xid, body) } else { self.on_sasl_token(ctx, conn, xid, body) }?;
+        ctx.metrics.sample(conn, &conn.ids, frame, 0, 0, ctx.now_us);
         Ok(())
     }
 
-    /// Adds the identities for a client certificate with this name. Call before the connection's first request.
-    pub fn certified(&mut self, id: ConnId, name: String) {
-        self.identified(id, self.config.auth.schemes.of_certificate(name));
+    fn on_auth_packet(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
+        let Ok(Request::Auth { scheme, credentials }) = Request::decode(opcode::AUTH, body) else {
+            ctx.close_at_limit(conn, ClientLimit::AuthPacket, "malformed auth packet");
+            return Ok(());
+        };
+        if scheme == "ensemble" {
+            ctx.check_ensemble_name(conn, xid, credentials.unwrap_or_default());
+            return Ok(());
+        }
+        let claims_super = scheme == "digest" && acl::claims_super(&ctx.config.auth, credentials.unwrap_or_default());
+        if claims_super {
+            self.check_login_throttle(ctx, conn)?;
+        }
+        // The `ip` scheme ignores credentials; all other schemes require them.
+        let (credentials, address) = (credentials.or((scheme == "ip").then_some(&[])), conn.peer.ip().to_canonical());
+        let verified = credentials.and_then(|credentials| acl::authenticate(&ctx.config.auth, &scheme, credentials, address));
+        if let Err(too_long) = verified.ok_or(None).and_then(|ids| ctx.add_identities(conn, ids).map_err(Some)) {
+            ctx.audit.on_denied(conn, "addAuth");
+            response::reply(&mut conn.output, xid, Zxid::ZERO, Code::AUTH_FAILED);
+            let limit = ctx.config.bounds.identities_bytes_max;
+            let detail = too_long.map_or(String::new(), |bytes| format!(": identities take {bytes} bytes, limit is {limit}"));
+            ctx.close_at_limit(conn, ClientLimit::Authentication, format_args!("authentication failed{detail}"));
+            return Ok(());
+        }
+        if claims_super && !conn.ids.is_super() {
+            self.on_failed_super_login(ctx, conn);
+        }
+        response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
+        Ok(())
     }
 
-    /// Adds verified identities. Call before the connection's first request.
-    pub fn identified(&mut self, id: ConnId, added: Vec<AuthId>) {
-        self.with_conn(id, |shard, conn| {
-            if shard.add_identities(conn, added).is_err() {
-                shard.close_at_limit(conn, ClientLimit::Authentication, "client identity is too long");
-            }
-        });
+    /// Checks whether the connection's address may attempt a super user login now.
+    fn check_login_throttle(&self, ctx: &ShardContext, conn: &ClientConn) -> Result<(), WaitReason> {
+        self.login_throttle.wait_until_ms(conn.peer.ip(), ctx.now_ms).map_or(Ok(()), |until_ms| Err(WaitReason::Until(until_ms)))
     }
 
-    /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only what everyone may read.
-    pub fn anonymize(&mut self, id: ConnId) {
-        self.with_conn(id, |_, conn| conn.ids = Rc::new(Identities::new(Vec::new())));
+    fn on_failed_super_login(&mut self, ctx: &mut ShardContext, conn: &ClientConn) {
+        self.login_throttle.wrong(conn.peer.ip(), ctx.now_ms);
+        ctx.metrics.on_limit(ClientLimit::LoginFailures, conn.peer, || "wrong password for the super user".into());
     }
 
+    fn on_sasl_token(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
+        let Ok(token) = JuteReader::new(body).buffer() else {
+            ctx.close(conn);
+            return Ok(());
+        };
+        let token = token.unwrap_or_default();
+        let (has_users, kerberos) = (!ctx.config.auth.schemes.users.0.is_empty(), ctx.config.auth.schemes.kerberos);
+        if !has_users && !kerberos {
+            send_sasl_response(conn, xid, Code::OK, None);
+            return Ok(());
+        }
+        let has_begun = matches!(conn.login.as_deref(), Some(SaslState::Kerberos(_)));
+        if kerberos && (has_begun || token.first() == Some(&FIRST_BYTE)) {
+            return self.request_kerberos_step(ctx, conn, xid, token);
+        }
+        if !has_users {
+            ctx.reject_sasl(conn, xid, "the client did not use Kerberos");
+            return Ok(());
+        }
+        if token.is_empty() {
+            let challenge = DigestChallenge::new(&nonce(conn));
+            send_sasl_response(conn, xid, Code::OK, Some(&challenge.token()));
+            conn.login = Some(Box::new(SaslState::Challenged(challenge)));
+            return Ok(());
+        }
+        let claims_super = ctx.config.auth.schemes.claims_super(token);
+        if claims_super {
+            self.check_login_throttle(ctx, conn)?;
+        }
+        let verified = match conn.login.take().map(|login| *login) {
+            Some(SaslState::Challenged(challenge)) => challenge.check(&ctx.config.auth.schemes.users, token),
+            _ => None,
+        };
+        if claims_super && verified.is_none() {
+            self.on_failed_super_login(ctx, conn);
+        }
+        let accepted = verified.filter(|(user, _)| ctx.add_identities(conn, ctx.config.auth.schemes.of_sasl(user.clone())).is_ok());
+        match accepted {
+            Some((_, proof)) => send_sasl_response(conn, xid, Code::OK, Some(&proof)),
+            None => ctx.reject_sasl(conn, xid, "wrong user name or password"),
+        }
+        Ok(())
+    }
+
+    /// Passes the token to the host, because verifying it can block on file I/O.
+    fn request_kerberos_step(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, xid: i32, token: &[u8]) -> Result<(), WaitReason> {
+        if token.len() > SASL_TOKEN_BYTES_MAX {
+            ctx.reject_sasl(conn, xid, "token is too long");
+            return Ok(());
+        }
+        if self.kerberos_tokens_in_flight >= KERBEROS_TOKENS_MAX {
+            return Err(WaitReason::Until(ctx.now_ms + TOKEN_RETRY_MS));
+        }
+        self.kerberos_tokens_in_flight += 1;
+        conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Asked { xid, bytes: Some(token.to_vec()) })));
+        ctx.actions.push(ShardAction::Kerberos(conn.id));
+        Ok(())
+    }
+}
+
+impl ShardContext {
     /// Adds identities to the connection. If they would exceed its limit, changes nothing and returns their total size as the error.
     fn add_identities(&mut self, conn: &mut ClientConn, added: Vec<AuthId>) -> Result<(), usize> {
         let ids = conn.ids.with(added);
@@ -74,37 +169,6 @@ impl Shard {
         self.close_at_limit(conn, ClientLimit::Authentication, format_args!("authentication by {required} is required"));
     }
 
-    fn on_auth_packet(&mut self, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
-        let Ok(Request::Auth { scheme, credentials }) = Request::decode(opcode::AUTH, body) else {
-            self.close_at_limit(conn, ClientLimit::AuthPacket, "malformed auth packet");
-            return Ok(());
-        };
-        if scheme == "ensemble" {
-            self.check_ensemble_name(conn, xid, credentials.unwrap_or_default());
-            return Ok(());
-        }
-        let claims_super = scheme == "digest" && acl::claims_super(&self.config.auth, credentials.unwrap_or_default());
-        if claims_super {
-            self.check_login_throttle(conn)?;
-        }
-        // The `ip` scheme ignores credentials; all other schemes require them.
-        let (credentials, address) = (credentials.or((scheme == "ip").then_some(&[])), conn.peer.ip().to_canonical());
-        let verified = credentials.and_then(|credentials| acl::authenticate(&self.config.auth, &scheme, credentials, address));
-        if let Err(too_long) = verified.ok_or(None).and_then(|ids| self.add_identities(conn, ids).map_err(Some)) {
-            self.audit.on_denied(conn, "addAuth");
-            response::reply(&mut conn.output, xid, Zxid::ZERO, Code::AUTH_FAILED);
-            let limit = self.config.bounds.identities_bytes_max;
-            let detail = too_long.map_or(String::new(), |bytes| format!(": identities take {bytes} bytes, limit is {limit}"));
-            self.close_at_limit(conn, ClientLimit::Authentication, format_args!("authentication failed{detail}"));
-            return Ok(());
-        }
-        if claims_super && !conn.ids.is_super() {
-            self.on_failed_super_login(conn);
-        }
-        response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
-        Ok(())
-    }
-
     /// Handles the `ensemble` scheme, which adds no identity. An error is fatal to the client, so a mismatch closes the connection without
     /// a response and the client tries another server.
     fn check_ensemble_name(&mut self, conn: &mut ClientConn, xid: i32, name: &[u8]) {
@@ -121,78 +185,42 @@ impl Shard {
         response::reply(&mut conn.output, xid, Zxid::ZERO, Code::OK);
     }
 
-    /// Checks whether the connection's address may attempt a super user login now.
-    fn check_login_throttle(&self, conn: &ClientConn) -> Result<(), WaitReason> {
-        self.login_throttle.wait_until_ms(conn.peer.ip(), self.now_ms).map_or(Ok(()), |until_ms| Err(WaitReason::Until(until_ms)))
+    fn reject_sasl(&mut self, conn: &mut ClientConn, xid: i32, reason: &str) {
+        let schemes = &self.config.auth.schemes;
+        let (required, keep) = (schemes.requires_sasl(), schemes.keep_failed);
+        self.audit.on_denied(conn, "sasl");
+        self.metrics.on_limit(ClientLimit::Authentication, conn.peer, || format!("SASL authentication failed: {reason}"));
+        if keep && !required {
+            return send_sasl_response(conn, xid, Code::OK, None);
+        }
+        send_sasl_response(conn, xid, if required { Code::SESSION_CLOSED_REQUIRE_AUTH } else { Code::AUTH_FAILED }, None);
+        self.close(conn);
+    }
+}
+
+impl Shard {
+    /// Adds the identities for a client certificate with this name. Call before the connection's first request.
+    pub fn certified(&mut self, id: ConnId, name: String) {
+        self.identified(id, self.ctx.config.auth.schemes.of_certificate(name));
     }
 
-    fn on_failed_super_login(&mut self, conn: &ClientConn) {
-        self.login_throttle.wrong(conn.peer.ip(), self.now_ms);
-        self.metrics.on_limit(ClientLimit::LoginFailures, conn.peer, || "wrong password for the super user".into());
+    /// Adds verified identities. Call before the connection's first request.
+    pub fn identified(&mut self, id: ConnId, added: Vec<AuthId>) {
+        self.with_conn(id, |shard, conn| {
+            if shard.ctx.add_identities(conn, added).is_err() {
+                shard.ctx.close_at_limit(conn, ClientLimit::Authentication, "client identity is too long");
+            }
+        });
     }
 
-    fn on_sasl_token(&mut self, conn: &mut ClientConn, xid: i32, body: &[u8]) -> Result<(), WaitReason> {
-        let Ok(token) = JuteReader::new(body).buffer() else {
-            self.close(conn);
-            return Ok(());
-        };
-        let token = token.unwrap_or_default();
-        let (has_users, kerberos) = (!self.config.auth.schemes.users.0.is_empty(), self.config.auth.schemes.kerberos);
-        if !has_users && !kerberos {
-            send_sasl_response(conn, xid, Code::OK, None);
-            return Ok(());
-        }
-        let has_begun = matches!(conn.login.as_deref(), Some(SaslState::Kerberos(_)));
-        if kerberos && (has_begun || token.first() == Some(&FIRST_BYTE)) {
-            return self.request_kerberos_step(conn, xid, token);
-        }
-        if !has_users {
-            self.reject_sasl(conn, xid, "the client did not use Kerberos");
-            return Ok(());
-        }
-        if token.is_empty() {
-            let challenge = DigestChallenge::new(&nonce(conn));
-            send_sasl_response(conn, xid, Code::OK, Some(&challenge.token()));
-            conn.login = Some(Box::new(SaslState::Challenged(challenge)));
-            return Ok(());
-        }
-        let claims_super = self.config.auth.schemes.claims_super(token);
-        if claims_super {
-            self.check_login_throttle(conn)?;
-        }
-        let verified = match conn.login.take().map(|login| *login) {
-            Some(SaslState::Challenged(challenge)) => challenge.check(&self.config.auth.schemes.users, token),
-            _ => None,
-        };
-        if claims_super && verified.is_none() {
-            self.on_failed_super_login(conn);
-        }
-        let accepted = verified.filter(|(user, _)| self.add_identities(conn, self.config.auth.schemes.of_sasl(user.clone())).is_ok());
-        match accepted {
-            Some((_, proof)) => send_sasl_response(conn, xid, Code::OK, Some(&proof)),
-            None => self.reject_sasl(conn, xid, "wrong user name or password"),
-        }
-        Ok(())
-    }
-
-    /// Passes the token to the host, because verifying it can block on file I/O.
-    fn request_kerberos_step(&mut self, conn: &mut ClientConn, xid: i32, token: &[u8]) -> Result<(), WaitReason> {
-        if token.len() > SASL_TOKEN_BYTES_MAX {
-            self.reject_sasl(conn, xid, "token is too long");
-            return Ok(());
-        }
-        if self.kerberos_tokens_in_flight >= KERBEROS_TOKENS_MAX {
-            return Err(WaitReason::Until(self.now_ms + TOKEN_RETRY_MS));
-        }
-        self.kerberos_tokens_in_flight += 1;
-        conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Asked { xid, bytes: Some(token.to_vec()) })));
-        self.actions.push(ShardAction::Kerberos(conn.id));
-        Ok(())
+    /// Removes the `ip` identity. An anonymous HTTP caller may be behind a proxy, so it reads only what everyone may read.
+    pub fn anonymize(&mut self, id: ConnId) {
+        self.with_conn(id, |_, conn| conn.ids = Rc::new(Identities::new(Vec::new())));
     }
 
     /// Takes the token to verify. Call once for every [`ShardAction::Kerberos`], even if the connection has since closed.
     pub fn kerberos_token(&mut self, id: ConnId) -> Vec<u8> {
-        match self.conns.get_mut(id).and_then(|conn| conn.login.as_deref_mut()) {
+        match self.ctx.conns.get_mut(id).and_then(|conn| conn.login.as_deref_mut()) {
             Some(SaslState::Kerberos(KerberosTokenState::Asked { bytes, .. })) => bytes.take().unwrap_or_default(),
             _ => Vec::new(),
         }
@@ -200,7 +228,7 @@ impl Shard {
 
     /// Handles the result of verifying a token. Returns whether the exchange continues.
     pub fn kerberos_step(&mut self, id: ConnId, step: KerberosStep) -> bool {
-        self.kerberos_tokens_in_flight -= 1;
+        self.authenticator.kerberos_tokens_in_flight -= 1;
         let mut continues = false;
         self.with_conn(id, |shard, conn| {
             let Some(SaslState::Kerberos(KerberosTokenState::Asked { xid, .. })) = conn.login.take().map(|login| *login) else { return };
@@ -213,27 +241,15 @@ impl Shard {
                     conn.login = Some(Box::new(SaslState::Kerberos(KerberosTokenState::Expected)));
                     continues = true;
                 }
-                KerberosStep::Known(user) => match shard.add_identities(conn, shard.config.auth.schemes.of_sasl(user)) {
+                KerberosStep::Known(user) => match shard.ctx.add_identities(conn, shard.ctx.config.auth.schemes.of_sasl(user)) {
                     Ok(()) => send_sasl_response(conn, xid, Code::OK, None),
-                    Err(_) => shard.reject_sasl(conn, xid, "principal name is too long"),
+                    Err(_) => shard.ctx.reject_sasl(conn, xid, "principal name is too long"),
                 },
-                KerberosStep::Refused(reason) => shard.reject_sasl(conn, xid, &reason),
+                KerberosStep::Refused(reason) => shard.ctx.reject_sasl(conn, xid, &reason),
             }
             shard.run(conn);
         });
         continues
-    }
-
-    fn reject_sasl(&mut self, conn: &mut ClientConn, xid: i32, reason: &str) {
-        let schemes = &self.config.auth.schemes;
-        let (required, keep) = (schemes.requires_sasl(), schemes.keep_failed);
-        self.audit.on_denied(conn, "sasl");
-        self.metrics.on_limit(ClientLimit::Authentication, conn.peer, || format!("SASL authentication failed: {reason}"));
-        if keep && !required {
-            return send_sasl_response(conn, xid, Code::OK, None);
-        }
-        send_sasl_response(conn, xid, if required { Code::SESSION_CLOSED_REQUIRE_AUTH } else { Code::AUTH_FAILED }, None);
-        self.close(conn);
     }
 }
 

@@ -5,6 +5,7 @@ use super::conn::FourLetterArgLen;
 use super::credit::CreditPool;
 use crate::acl::AuthConfig;
 use falconer_wire::limits::{HANDSHAKE_TIMEOUT_MS, READ_WORK_MAX, TURN_WORK_MAX};
+use falconer_wire::txn::ArchivedOrigin;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -88,6 +89,12 @@ pub struct ConnectionCounts {
 }
 
 impl ShardConfig {
+    /// Returns whether a transaction was submitted by this shard since the server started.
+    #[inline]
+    pub(super) fn is_origin_of(&self, origin: &ArchivedOrigin) -> bool {
+        origin.boot == self.boot && origin.server == self.server && origin.shard == self.shard
+    }
+
     /// Describes the limit that a new connection would exceed, if any.
     pub(super) fn exceeded_connection_limit(&self, peer: SocketAddr, counts: ConnectionCounts) -> Option<String> {
         let (address_max, total_max) = (self.connections_per_address_max, self.connections_max);

@@ -7,6 +7,8 @@
 use super::Shard;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, ConnectParams};
+use super::context::ShardContext;
+use super::handshakes::Handshakes;
 use super::scheduler::WaitReason;
 use crate::cost;
 use crate::handoff::message::{SessionParams, op};
@@ -15,70 +17,88 @@ use falconer_wire::record::ConnectRequest;
 use falconer_wire::response;
 use std::fmt::Display;
 
-impl Shard {
+impl Handshakes {
     /// Handles the first frame of a connection.
-    pub(super) fn on_connect_request(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
+    pub(super) fn on_connect_request(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
         let request = ConnectRequest::decode(frame).ok();
-        if let Some(is_new) = request.as_ref().map(|request| request.session == 0).filter(|is_new| !self.handshakes.may_attach(*is_new)) {
+        if let Some(is_new) = request.as_ref().map(|request| request.session == 0).filter(|is_new| !self.may_attach(*is_new)) {
             return Err(WaitReason::Handshake { is_new });
         }
-        self.metrics.stats.connection_requests += 1;
-        conn.accepts_read_only = self.config.read_only_mode && request.as_ref().is_some_and(|request| request.read_only == Some(true));
-        let (min, max) = (self.config.session_timeout_ms_min, self.config.session_timeout_ms_max);
+        ctx.metrics.stats.connection_requests += 1;
+        conn.accepts_read_only = ctx.config.read_only_mode && request.as_ref().is_some_and(|request| request.read_only == Some(true));
+        let (min, max) = (ctx.config.session_timeout_ms_min, ctx.config.session_timeout_ms_max);
         match request.map(|request| ConnectParams { timeout_ms: request.timeout_ms.clamp(min, max), ..ConnectParams::of(&request) }) {
-            Some(request) if conn.accepts_read_only && !self.is_writable() => self.accept_read_only(conn, request),
-            Some(request) if self.open && request.last_zxid_seen > self.state.applied() => {
-                conn.phase = ConnPhase::Parked { until_ms: self.now_ms + (request.timeout_ms as u64 / 3).min(1000), request };
-                self.handshakes.park(conn.id, request.last_zxid_seen);
+            Some(request) if conn.accepts_read_only && !ctx.is_writable() => self.accept_read_only(ctx, conn, request),
+            Some(request) if ctx.open && request.last_zxid_seen > ctx.state.applied() => {
+                conn.phase = ConnPhase::Parked { until_ms: ctx.now_ms + (request.timeout_ms as u64 / 3).min(1000), request };
+                self.park(conn.id, request.last_zxid_seen);
             }
-            Some(request) if self.open => self.attach(conn, request),
+            Some(request) if ctx.open => self.attach(ctx, conn, request),
             // Close without a response, as ZooKeeper does, so that the client tries another server.
-            _ => self.close(conn),
+            _ => ctx.close(conn),
         }
         Ok(())
     }
 
-    /// Resumes handshakes whose zxid has been applied. Closes those that timed out without a response, so that the client tries another
-    /// server.
-    pub(super) fn unpark_handshakes(&mut self) {
-        for (zxid, id) in self.handshakes.take_parked() {
-            self.with_conn(id, |shard, conn| {
-                let ConnPhase::Parked { until_ms, request } = conn.phase else { return };
-                if zxid <= shard.state.applied() {
-                    shard.attach(conn, request);
-                } else if until_ms <= shard.now_ms {
-                    tracing::info!(address = %conn.peer, %zxid, "closing connection: client saw a newer zxid");
-                    shard.close(conn);
-                } else {
-                    shard.handshakes.park(id, zxid);
-                }
-            });
-        }
-    }
-
     /// Submits the request that creates or resumes the connection's session.
-    fn attach(&mut self, conn: &mut ClientConn, request: ConnectParams) {
+    fn attach(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, request: ConnectParams) {
         let ConnectParams { timeout_ms, session, password, .. } = request;
-        self.handshakes.begin_attaching(conn, session);
+        self.begin_attaching(conn, session);
         (conn.timeout_ms, conn.read_only_field) = (timeout_ms, request.read_only_field);
         if session == 0 {
-            let (total_max, address_max) = (self.config.bounds.sessions_max, self.config.bounds.sessions_per_address_max);
-            if total_max > 0 && self.state.session_count() >= total_max {
-                return self.close_at_session_limit(conn, total_max);
+            let (total_max, address_max) = (ctx.config.bounds.sessions_max, ctx.config.bounds.sessions_per_address_max);
+            if total_max > 0 && ctx.state.session_count() >= total_max {
+                return ctx.close_at_session_limit(conn, total_max);
             }
-            if !self.sessions.begin_create(conn, address_max) {
-                return self.close_at_session_limit(conn, format_args!("{address_max} per address"));
+            if !ctx.sessions.begin_create(conn, address_max) {
+                return ctx.close_at_session_limit(conn, format_args!("{address_max} per address"));
             }
             let params = SessionParams { timeout_ms, password: conn.entropy };
-            return self.submit(conn, 0, op::CREATE_SESSION, &params.encode(), &[], cost::WRITE);
+            return ctx.submit(conn, 0, op::CREATE_SESSION, &params.encode(), &[], cost::WRITE);
         }
         // The leader may already know a session that this server does not.
-        if !self.state.session(session).map_or(!self.config.alone, |known| same_secret(&known.password, &password)) {
-            return self.send_session_expired(conn);
+        if !ctx.state.session(session).map_or(!ctx.config.alone, |known| same_secret(&known.password, &password)) {
+            return ctx.send_session_expired(conn);
         }
-        self.submit(conn, 0, op::ATTACH_SESSION, &SessionParams { timeout_ms, password }.encode(), &[], cost::WRITE);
+        ctx.submit(conn, 0, op::ATTACH_SESSION, &SessionParams { timeout_ms, password }.encode(), &[], cost::WRITE);
     }
 
+    /// Completes a handshake that the sequencer has accepted.
+    pub(super) fn on_attached(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, session: i64, params: SessionParams) {
+        self.open_session(conn, session, params);
+        ctx.sessions.attach(conn);
+    }
+
+    fn open_session(&mut self, conn: &mut ClientConn, session: i64, SessionParams { timeout_ms, password }: SessionParams) {
+        self.end_attaching(conn);
+        conn.phase = ConnPhase::Open;
+        let read_only = conn.read_only_field.then_some(conn.is_read_only());
+        response::connect(&mut conn.output, timeout_ms, session, &password, read_only);
+        // Many sessions never write.
+        conn.pending.shrink_to_fit();
+        (conn.session, conn.timeout_ms) = (session, timeout_ms);
+    }
+
+    fn accept_read_only(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, request: ConnectParams) {
+        let known = ctx.state.session(request.session);
+        let is_unknown = request.session != 0 && known.is_none();
+        // Another server may have the zxid or know the session.
+        if request.last_zxid_seen > ctx.applied && !falconer_wire::mutant!(ReadOnlyGoesBack) || is_unknown && !ctx.config.local_sessions {
+            return ctx.close(conn);
+        }
+        conn.read_only_field = true;
+        ctx.sessions.add_read_only(conn, ctx.now_ms);
+        let (session, password) = match known {
+            Some(known) if !same_secret(&known.password, &request.password) => return ctx.send_session_expired(conn),
+            Some(known) => (request.session, known.password),
+            None if is_unknown => return self.attach(ctx, conn, request),
+            None => (temporary_session(ctx.config.server, conn), conn.entropy),
+        };
+        self.open_session(conn, session, SessionParams { timeout_ms: request.timeout_ms, password });
+    }
+}
+
+impl ShardContext {
     pub(super) fn close_at_session_limit(&mut self, conn: &mut ClientConn, limit: impl Display) {
         self.close_at_limit(conn, ClientLimit::Sessions, format_args!("session limit of {limit} reached"));
     }
@@ -88,64 +108,52 @@ impl Shard {
         response::connect(&mut conn.output, 0, 0, &[0; 16], conn.read_only_field.then_some(false));
         self.close(conn);
     }
+}
 
-    /// Completes a handshake that the sequencer has accepted.
-    pub(super) fn on_attached(&mut self, conn: &mut ClientConn, session: i64, params: SessionParams) {
-        self.open_session(conn, session, params);
-        self.sessions.attach(conn);
-    }
-
-    fn open_session(&mut self, conn: &mut ClientConn, session: i64, SessionParams { timeout_ms, password }: SessionParams) {
-        self.handshakes.finish(conn, ConnPhase::Open);
-        let read_only = conn.read_only_field.then_some(conn.is_read_only());
-        response::connect(&mut conn.output, timeout_ms, session, &password, read_only);
-        // Many sessions never write.
-        conn.pending.shrink_to_fit();
-        (conn.session, conn.timeout_ms) = (session, timeout_ms);
+impl Shard {
+    /// Resumes handshakes whose zxid has been applied. Closes those that timed out without a response, so that the client tries another
+    /// server.
+    pub(super) fn unpark_handshakes(&mut self) {
+        for (zxid, id) in self.handshakes.take_parked() {
+            self.with_conn(id, |shard, conn| {
+                let ConnPhase::Parked { until_ms, request } = conn.phase else { return };
+                if zxid <= shard.ctx.state.applied() {
+                    shard.handshakes.attach(&mut shard.ctx, conn, request);
+                } else if until_ms <= shard.ctx.now_ms {
+                    tracing::info!(address = %conn.peer, %zxid, "closing connection: client saw a newer zxid");
+                    shard.ctx.close(conn);
+                } else {
+                    shard.handshakes.park(id, zxid);
+                }
+            });
+        }
     }
 
     /// Returns whether the server has a leader with a quorum, as far as this shard knows.
     #[doc(hidden)]
     pub fn is_writable(&self) -> bool {
-        self.open && !self.quorum_lost
+        self.ctx.is_writable()
     }
 
     /// Without a quorum, no session in the pipeline can be created, so clients that accept a read-only one get it instead. A session that
     /// is created after all has no connection and expires.
     pub(super) fn on_quorum_change(&mut self, is_lost: bool) {
-        self.quorum_lost = is_lost;
-        if self.is_writable() {
+        self.ctx.quorum_lost = is_lost;
+        if self.ctx.is_writable() {
             self.close_where(ClientConn::is_read_only);
         }
         let is_stuck = |conn: &&ClientConn| is_lost && conn.accepts_read_only && conn.phase == ConnPhase::Attaching && conn.session == 0;
-        for id in self.conns.iter().filter(is_stuck).map(|conn| conn.id).collect::<Vec<_>>() {
+        for id in self.ctx.conns.iter().filter(is_stuck).map(|conn| conn.id).collect::<Vec<_>>() {
             self.with_conn(id, |shard, conn| {
                 conn.pending.clear();
-                shard.scheduler.orphan_writes(conn, shard.now_ms);
-                shard.sessions.add_read_only(conn, shard.now_ms);
+                shard.ctx.scheduler.orphan_writes(conn, shard.ctx.now_ms);
+                shard.ctx.sessions.add_read_only(conn, shard.ctx.now_ms);
                 let params = SessionParams { timeout_ms: conn.timeout_ms, password: conn.entropy };
-                shard.open_session(conn, temporary_session(shard.config.server, conn), params);
+                let session = temporary_session(shard.ctx.config.server, conn);
+                shard.handshakes.open_session(conn, session, params);
                 shard.run(conn);
             });
         }
-    }
-
-    fn accept_read_only(&mut self, conn: &mut ClientConn, request: ConnectParams) {
-        let known = self.state.session(request.session);
-        let is_unknown = request.session != 0 && known.is_none();
-        // Another server may have the zxid or know the session.
-        if request.last_zxid_seen > self.applied && !falconer_wire::mutant!(ReadOnlyGoesBack) || is_unknown && !self.config.local_sessions {
-            return self.close(conn);
-        }
-        conn.read_only_field = true;
-        self.sessions.add_read_only(conn, self.now_ms);
-        let (session, password) = match known {
-            Some(known) if !same_secret(&known.password, &request.password) => return self.send_session_expired(conn),
-            Some(known) => (request.session, known.password),
-            None if is_unknown => return self.attach(conn, request),
-            None => (temporary_session(self.config.server, conn), conn.entropy),
-        };
-        self.open_session(conn, session, SessionParams { timeout_ms: request.timeout_ms, password });
     }
 }
 

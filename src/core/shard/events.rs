@@ -5,9 +5,10 @@
 use super::audit::ShardAuditLog;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase};
+use super::context::ShardContext;
 use super::metrics::ShardMetrics;
 use super::scheduler::{OVERDUE_MAX, WaitReason};
-use super::watch_delivery::{ChangeEvent, ChangeRange};
+use super::watch_delivery::{ChangeEvent, ChangeRange, WatchDelivery};
 use super::{Shard, ShardConfig};
 use crate::acl::identities::AclResultCache;
 use crate::acl::perm;
@@ -24,7 +25,7 @@ const FEW_PATHS: usize = 8;
 impl Shard {
     /// Fires the watches for transaction `step`, now or later. Returns the approximate number of events fired now.
     pub(super) fn fire_watches(&mut self, committed: &Arc<CommittedBatch>, step: usize) -> usize {
-        let (zxid, count) = (self.applied, committed.step(step).changes.len());
+        let (zxid, count) = (self.ctx.applied, committed.step(step).changes.len());
         let admitted = self.delivery.admit_changes(count);
         let changes = ChangeRange { zxid, step, range: 0..admitted };
         let notified = changes.for_each_event(committed, self, Shard::watches, |shard, event, _| shard.notify_watchers(event));
@@ -39,9 +40,9 @@ impl Shard {
         if let Some(fired) = self.delivery.take_fired() {
             for id in &fired.conns {
                 self.with_conn(ConnId(*id), |shard, conn| {
-                    let Shard { config, metrics, audit, .. } = shard;
+                    let ShardContext { config, metrics, audit, .. } = &mut shard.ctx;
                     send_event(conn, event.encoded_as(&fired.frame), &AclResultCache::default(), config, metrics, audit);
-                    shard.enforce_event_limit(conn);
+                    shard.ctx.enforce_event_limit(conn);
                 });
             }
             self.delivery.recycle(fired);
@@ -53,70 +54,23 @@ impl Shard {
     /// connections with more than a few events are closed.
     pub(super) fn deliver_backlog(&mut self) {
         self.delivery.match_changes(self.delivery.changes_per_iteration().max(1));
-        while let Some(id) = self.delivery.next_behind(&self.conns, &mut self.scheduler) {
+        while let Some(id) = self.delivery.next_behind(&self.ctx.conns, &mut self.ctx.scheduler) {
             self.with_conn(id, |shard, conn| {
                 let is_full = shard.watches().backlog_bytes() > ARREARS_BYTES_MAX;
-                if !shard.catch_up(conn, if is_full { SMALL_SHARE } else { shard.config.event_work_max }) && is_full {
-                    shard.close_lagging_watcher(conn);
+                let work_max = if is_full { SMALL_SHARE } else { shard.ctx.config.event_work_max };
+                if !shard.delivery.send_backlog(&mut shard.ctx, conn, work_max) && is_full {
+                    shard.ctx.close_lagging_watcher(conn);
                 }
             });
         }
     }
 
-    /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
-    #[inline]
-    pub(super) fn try_catch_up(&mut self, conn: &mut ClientConn) -> bool {
-        !self.delivery.has_backlog() || conn.phase != ConnPhase::Open || self.catch_up_or_wait(conn)
-    }
-
-    fn catch_up_or_wait(&mut self, conn: &mut ClientConn) -> bool {
-        let is_caught_up = if self.delivery.awaits_matching(conn, &mut self.scheduler) {
-            false
-        } else if self.scheduler.is_round_spent() {
-            let search = self.watches().search_work(conn.id);
-            (search == 0 || self.scheduler.has_time(conn, search)) && self.catch_up(conn, FEW_EVENTS_WORK)
-        } else {
-            self.catch_up(conn, self.config.event_work_max)
-        };
-        if !is_caught_up {
-            self.scheduler.wait(conn, WaitReason::Iteration);
-        }
-        is_caught_up
-    }
-
-    /// Delivers the connection's backlog or closes it. Used before a response that cannot be delayed.
-    pub(super) fn catch_up_urgently(&mut self, conn: &mut ClientConn) {
-        if self.try_catch_up(conn) {
-            return;
-        }
-        self.delivery.match_changes(usize::MAX);
-        let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(self.scheduler.round_work());
-        let may_try = work_left > 0 || self.watches().has_backlog_on_fewer(conn.id, FEW_PATHS);
-        if !may_try || !self.catch_up(conn, work_left + FEW_EVENTS_WORK) {
-            self.close_lagging_watcher(conn);
-        }
-    }
-
-    fn close_lagging_watcher(&mut self, conn: &mut ClientConn) {
-        self.close_at_limit(conn, ClientLimit::Events, "watch events cannot be delivered fast enough");
-    }
-
-    /// Sends backlogged events. Returns true if nothing is left to deliver.
-    fn catch_up(&mut self, conn: &mut ClientConn, work_max: u64) -> bool {
-        let Shard { delivery, config, metrics, audit, .. } = self;
-        let (work, is_caught_up) =
-            delivery.catch_up(conn, work_max, |conn, event, cache| send_event(conn, event, cache, config, metrics, audit));
-        self.scheduler.charge(conn, work);
-        self.enforce_event_limit(conn);
-        is_caught_up || conn.phase == ConnPhase::Closing
-    }
-
     /// Runs `respond` and orders its output after all earlier watch events.
     pub(super) fn respond_after_events(&mut self, conn: &mut ClientConn, respond: impl FnOnce(&mut Shard, &mut ClientConn)) {
         if self.delivery.has_backlog() && conn.is_close_next() {
-            self.catch_up_urgently(conn);
+            self.delivery.catch_up_urgently(&mut self.ctx, conn);
         }
-        let (is_caught_up, before) = (self.try_catch_up(conn), conn.output.len());
+        let (is_caught_up, before) = (self.delivery.try_catch_up(&mut self.ctx, conn), conn.output.len());
         respond(self, conn);
         if is_caught_up || conn.output.len() <= before || falconer_wire::mutant!(RepliesOvertakeEvents) {
             return;
@@ -125,6 +79,58 @@ impl Shard {
         if conn.phase != ConnPhase::Closing {
             self.delivery.withhold(conn, response);
         }
+    }
+}
+
+impl WatchDelivery {
+    /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
+    #[inline]
+    pub(super) fn try_catch_up(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) -> bool {
+        !self.has_backlog() || conn.phase != ConnPhase::Open || self.catch_up_or_wait(ctx, conn)
+    }
+
+    fn catch_up_or_wait(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) -> bool {
+        let is_caught_up = if self.awaits_matching(conn, &mut ctx.scheduler) {
+            false
+        } else if ctx.scheduler.is_round_spent() {
+            let search = self.watches().search_work(conn.id);
+            (search == 0 || ctx.scheduler.has_time(conn, search)) && self.send_backlog(ctx, conn, FEW_EVENTS_WORK)
+        } else {
+            self.send_backlog(ctx, conn, ctx.config.event_work_max)
+        };
+        if !is_caught_up {
+            ctx.scheduler.wait(conn, WaitReason::Iteration);
+        }
+        is_caught_up
+    }
+
+    /// Delivers the connection's backlog or closes it. Used before a response that cannot be delayed.
+    pub(super) fn catch_up_urgently(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) {
+        if self.try_catch_up(ctx, conn) {
+            return;
+        }
+        self.match_changes(usize::MAX);
+        let work_left = URGENT_EVENT_WORK_MAX.saturating_sub(ctx.scheduler.round_work());
+        let may_try = work_left > 0 || self.watches().has_backlog_on_fewer(conn.id, FEW_PATHS);
+        if !may_try || !self.send_backlog(ctx, conn, work_left + FEW_EVENTS_WORK) {
+            ctx.close_lagging_watcher(conn);
+        }
+    }
+
+    /// Sends backlogged events. Returns true if nothing is left to deliver.
+    fn send_backlog(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, work_max: u64) -> bool {
+        let ShardContext { config, metrics, audit, .. } = ctx;
+        let (work, is_caught_up) =
+            self.catch_up(conn, work_max, |conn, event, cache| send_event(conn, event, cache, config, metrics, audit));
+        ctx.scheduler.charge(conn, work);
+        ctx.enforce_event_limit(conn);
+        is_caught_up || conn.phase == ConnPhase::Closing
+    }
+}
+
+impl ShardContext {
+    fn close_lagging_watcher(&mut self, conn: &mut ClientConn) {
+        self.close_at_limit(conn, ClientLimit::Events, "watch events cannot be delivered fast enough");
     }
 
     /// Closes a connection with too many unread events. Backpressure cannot help: events occur even if its requests are not read.

@@ -2,11 +2,11 @@
 //!
 //! `feed::access` states what a consumer may see.
 
-use super::Shard;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, split_header};
 use super::consumers::{Consumer, FeedPaths, PATH_BYTES_MAX, PATHS_MAX};
-use super::readers::{Reader, ReaderWait};
+use super::context::ShardContext;
+use super::readers::{Reader, ReaderWait, Readers};
 use super::reads::WatchLimit;
 use crate::acl::identities::{AclResultCache, Identities};
 use crate::acl::perm;
@@ -16,6 +16,7 @@ use crate::feed::{
     ArchiveRead, ChangeAccess, ChangeBatch, ChangeCursor, ChangeHistory, ReadCheck, ReaderScope, RecordedChange, ScanOutcome, SubtreeWalk,
 };
 use crate::tree::{TreeView, path};
+use crate::watch::Watches;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{
     ChangesEncoder, FeedChange, FeedChangeKind, FeedError, FeedMessage, FeedPosition, FeedRequest, FeedSelection, FeedStart,
@@ -36,95 +37,83 @@ const MESSAGE_CAPACITY: usize = 32 << 10;
 /// Size of a change without its path and data.
 const CHANGE_BYTES: usize = 77;
 
-impl Shard {
+impl Readers {
     /// Makes every member record changes before a feed starts. Returns false if the feed is disabled.
     #[cold]
-    pub(super) fn prepare_feed(&mut self, conn: &mut ClientConn) -> bool {
-        let is_enabled = self.history.hub().is_enabled();
+    pub(super) fn prepare_feed(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) -> bool {
+        let is_enabled = ctx.history.hub().is_enabled();
         if is_enabled {
-            self.history.hub().activate();
-            if self.consumers.marks.is_stale(self.now_ms) && !conn.is_read_only() {
-                self.submits.push_feed_mark(conn);
+            ctx.history.hub().activate();
+            if self.consumers.marks.is_stale(ctx.now_ms) && !conn.is_read_only() {
+                ctx.submits.push_feed_mark(conn);
             }
         }
         is_enabled
     }
 
-    /// Returns whether the request resumes a feed at a position that this shard has applied. Any other start needs a barrier.
-    #[cold]
-    pub(super) fn has_feed_position(&self, frame: &[u8]) -> bool {
-        let start = split_header(frame).and_then(|(_, op, body)| FeedSelection::decode(op, body).ok()).map(|request| request.params.start);
-        matches!(start, Some(FeedStart::Position(at)) if at.cluster == self.history.tip().cluster && at.zxid <= self.state.applied())
-    }
-
     /// Serves a feed request. If any server has reported its position, this one has it by now.
     #[cold]
-    pub(super) fn serve_feed_request(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Identities, at_us: u64) {
+    pub(super) fn serve_feed_request(
+        &mut self,
+        ctx: &mut ShardContext,
+        watches: &mut Watches,
+        conn: &mut ClientConn,
+        frame: &[u8],
+        ids: &Identities,
+        at_us: u64,
+    ) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
-        let start = if !self.history.hub().is_enabled() {
+        let start = if !ctx.history.hub().is_enabled() {
             Err(Code::UNIMPLEMENTED)
         } else if FeedSelection::has_opcode(op) {
             let selection = FeedSelection::decode(op, body).map_err(|_| Code::MARSHALLING_ERROR);
-            selection.and_then(|selection| Ok(Some((self.admit_feed(conn, &selection, ids)?, selection))))
+            selection.and_then(|selection| Ok(Some((admit_feed(ctx, watches, conn, &selection, ids)?, selection))))
         } else {
             FeedRequest::decode(op, body)
                 .map_err(|_| Code::MARSHALLING_ERROR)
-                .map(|request| self.control_feed(conn.id, request))
+                .map(|request| self.control_feed(ctx, conn.id, request))
                 .map(|()| None)
         };
-        response::reply(&mut conn.output, xid, self.state.applied(), start.as_ref().err().copied().unwrap_or(Code::OK));
-        self.metrics.on_response(conn, xid, op, self.applied, at_us);
+        response::reply(&mut conn.output, xid, ctx.state.applied(), start.as_ref().err().copied().unwrap_or(Code::OK));
+        ctx.metrics.on_response(conn, xid, op, ctx.applied, at_us);
         if let Ok(Some((paths, selection))) = start {
-            self.start_feed(conn, paths, selection);
+            self.start_feed(ctx, conn, paths, selection);
         }
     }
 
-    fn control_feed(&mut self, id: ConnId, request: FeedRequest<'_>) {
+    fn control_feed(&mut self, ctx: &ShardContext, id: ConnId, request: FeedRequest<'_>) {
         match (request, self.consumers.get_mut(id)) {
             (FeedRequest::Credit { bytes }, Some(consumer)) => {
                 consumer.credit_bytes = consumer.credit_bytes.saturating_add(bytes.into());
-                self.readers.wake(Reader::Feed(id));
+                self.queue.wake(Reader::Feed(id));
             }
-            (FeedRequest::Stop, _) => self.end_feed(id),
+            (FeedRequest::Stop, _) => self.end_feed(ctx, id),
             _ => {}
         }
     }
 
-    /// Checks the paths, their ACLs and the watch limits.
-    fn admit_feed(&mut self, conn: &ClientConn, selection: &FeedSelection<'_>, ids: &Identities) -> Result<FeedPaths, Code> {
-        let tops = [&[selection.params.path], &selection.more_paths[..]].concat();
-        let is_too_large = tops.len() > PATHS_MAX || tops.iter().map(|top| top.len()).sum::<usize>() > PATH_BYTES_MAX;
-        if is_too_large || !tops.iter().all(|top| path::validate(top)) {
-            return Err(Code::BAD_ARGUMENTS);
-        }
-        let reads = self.read_context(conn, ids);
-        let denied = tops.iter().find(|top| matches!(reads.readable(top), Err(Code::NO_AUTH)));
-        if let Some(WatchLimit { most, what }) = reads.too_many_watches(&Request::AddWatch { path: tops[0].into(), mode: 0 }) {
-            self.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("feed rejected: limit of {most} {what} reached"));
-            return Err(Code::SYSTEM_ERROR);
-        }
-        if let Some(top) = denied.filter(|_| self.audit.is_enabled()) {
-            self.audit.on_denied_read(conn, "feed", top);
-        }
-        if denied.is_some() { Err(Code::NO_AUTH) } else { Ok(FeedPaths::new(&tops, selection.params.recursive)) }
-    }
-
-    fn start_feed(&mut self, conn: &mut ClientConn, paths: FeedPaths, FeedSelection { params, filter, .. }: FeedSelection<'_>) {
-        self.end_feed(conn.id);
-        let now = self.history.position_of_view(self.state.applied());
+    fn start_feed(
+        &mut self,
+        ctx: &ShardContext,
+        conn: &mut ClientConn,
+        paths: FeedPaths,
+        FeedSelection { params, filter, .. }: FeedSelection<'_>,
+    ) {
+        self.end_feed(ctx, conn.id);
+        let now = ctx.history.position_of_view(ctx.state.applied());
         let cursor = match params.start {
             FeedStart::Now | FeedStart::Snapshot => ChangeCursor::at(now),
             FeedStart::Zxid(zxid) => ChangeCursor::at_zxid(zxid),
-            FeedStart::Position(position) if position.cluster != now.cluster => return self.fail_feed(conn, FeedError::OtherEnsemble),
+            FeedStart::Position(position) if position.cluster != now.cluster => return self.fail_feed(ctx, conn, FeedError::OtherEnsemble),
             FeedStart::Position(position) => ChangeCursor::at(position),
         };
         if cursor.position.zxid > now.zxid {
             // A read-only server has no barrier and may just be behind.
             let error = if conn.is_read_only() { FeedError::Unavailable } else { FeedError::NotInHistory { newest: now.zxid } };
-            return self.fail_feed(conn, error);
+            return self.fail_feed(ctx, conn, error);
         }
         let consumer = Consumer {
-            snapshot: (params.start == FeedStart::Snapshot).then(|| SubtreeWalk::new(self.state.clone(), paths.iter(), params.recursive)),
+            snapshot: (params.start == FeedStart::Snapshot).then(|| SubtreeWalk::new(ctx.state.clone(), paths.iter(), params.recursive)),
             paths,
             filter,
             cursor,
@@ -132,89 +121,121 @@ impl Shard {
             credit_bytes: if params.credit_bytes == 0 { i64::MAX } else { params.credit_bytes.into() },
             progress_ms: if params.progress_ms == 0 { PROGRESS_DEFAULT_MS } else { params.progress_ms.into() },
             reported: None,
-            sent_ms: self.now_ms,
+            sent_ms: ctx.now_ms,
             is_idle: false,
         };
         self.consumers.insert(conn.id, consumer);
-        self.history.hub().update_stats(|stats| stats.consumers += 1);
-        self.readers.wake(Reader::Feed(conn.id));
+        ctx.history.hub().update_stats(|stats| stats.consumers += 1);
+        self.queue.wake(Reader::Feed(conn.id));
     }
 
     /// Ends the connection's feed, if it has one.
-    pub(super) fn end_feed(&mut self, id: ConnId) {
+    pub(super) fn end_feed(&mut self, ctx: &ShardContext, id: ConnId) {
         if self.consumers.remove(id) {
-            self.readers.cancel(Reader::Feed(id));
-            self.history.hub().update_stats(|stats| stats.consumers -= 1);
+            self.queue.cancel(Reader::Feed(id));
+            ctx.history.hub().update_stats(|stats| stats.consumers -= 1);
         }
     }
 
-    pub(super) fn fail_feed(&mut self, conn: &mut ClientConn, error: FeedError) {
+    pub(super) fn fail_feed(&mut self, ctx: &ShardContext, conn: &mut ClientConn, error: FeedError) {
         tracing::debug!(address = %conn.peer, %error, "ending a change feed");
         FeedMessage::Error(error).encode_frame(&mut conn.output);
-        self.history.hub().update_stats(|stats| stats.errors += 1);
-        self.end_feed(conn.id);
+        ctx.history.hub().update_stats(|stats| stats.errors += 1);
+        self.end_feed(ctx, conn.id);
     }
 
     /// Repeats the feed mark, schedules due progress markers, and ends snapshots that have stalled or hold too much memory.
-    pub(super) fn tick_consumers(&mut self) {
-        let may_submit = |id: &ConnId| self.conns.get(*id).is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only());
-        if self.consumers.marks.is_due(self.now_ms)
-            && !self.submits.is_full()
+    pub(super) fn tick_consumers(&mut self, ctx: &mut ShardContext) {
+        let may_submit = |id: &ConnId| ctx.conns.get(*id).is_some_and(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only());
+        if self.consumers.marks.is_due(ctx.now_ms)
+            && !ctx.submits.is_full()
             && let Some(id) = { self.consumers.iter().map(|(id, _)| id).find(may_submit) }
         {
-            self.consumers.marks.on_mark(self.now_ms);
-            self.with_conn(id, |shard, conn| shard.submits.push_feed_mark(conn));
+            self.consumers.marks.on_mark(ctx.now_ms);
+            ctx.send_to(id, |ctx, conn| ctx.submits.push_feed_mark(conn));
         }
-        let (tip, mut stalled) = (self.history.tip().zxid, Vec::new());
+        let (tip, mut stalled) = (ctx.history.tip().zxid, Vec::new());
         for (id, consumer) in self.consumers.iter() {
-            if consumer.is_idle && consumer.is_progress_due(tip, self.now_ms) {
-                self.readers.wake(Reader::Feed(id));
+            if consumer.is_idle && consumer.is_progress_due(tip, ctx.now_ms) {
+                self.queue.wake(Reader::Feed(id));
             } else if let Some(walk) = &consumer.snapshot
-                && (walk.view().is_recalled() || self.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS)
+                && (walk.view().is_recalled() || ctx.now_ms >= consumer.sent_ms + SNAPSHOT_STALL_MS)
             {
                 stalled.push(id);
             }
         }
-        stalled.into_iter().for_each(|id| self.with_conn(id, |shard, conn| shard.fail_feed(conn, FeedError::SnapshotStalled)));
+        stalled.into_iter().for_each(|id| ctx.send_to(id, |ctx, conn| self.fail_feed(ctx, conn, FeedError::SnapshotStalled)));
     }
 
     /// Sends the consumer's next message, which takes no further transaction once it has `room` bytes.
-    pub(super) fn run_consumer(&mut self, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
+    pub(super) fn run_consumer(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
         let Some(consumer) = self.consumers.get_mut(conn.id).filter(|consumer| consumer.credit_bytes > 0) else {
             return ReaderWait::Nothing;
         };
         let (room, acl_cache) = (room.min(consumer.credit_bytes as usize), AclResultCache::default());
-        let may_read = |acl: &[Acl]| acl_cache.permits(&self.config.auth, acl, perm::READ, &conn.ids);
-        let message = &mut self.readers.scratch;
+        let may_read = |acl: &[Acl]| acl_cache.permits(&ctx.config.auth, acl, perm::READ, &conn.ids);
+        let message = &mut self.queue.scratch;
         message.reserve(MESSAGE_CAPACITY);
         let (outcome, changes) = if consumer.snapshot.is_some() {
             (ScanOutcome::Paused, encode_snapshot(consumer, &may_read, room, message, work))
         } else {
             if consumer.is_idle {
-                consumer.cursor = ChangeCursor::at(self.history.tip());
+                consumer.cursor = ChangeCursor::at(ctx.history.tip());
             }
-            encode_changes(consumer, &self.history, (&self.state, &may_read), (room, self.now_ms), message, work)
+            encode_changes(consumer, &ctx.history, (&ctx.state, &may_read), (room, ctx.now_ms), message, work)
         };
         *work += message.len() as u64 + acl_cache.compared() as u64 * cost::ACL_ENTRY;
         if !message.is_empty() {
-            let earned_ms = if consumer.snapshot.is_some() { message.len() as u64 / SNAPSHOT_BYTES_PER_MS_MIN } else { self.now_ms };
-            consumer.sent_ms = self.now_ms.min(consumer.sent_ms + earned_ms);
+            let earned_ms = if consumer.snapshot.is_some() { message.len() as u64 / SNAPSHOT_BYTES_PER_MS_MIN } else { ctx.now_ms };
+            consumer.sent_ms = ctx.now_ms.min(consumer.sent_ms + earned_ms);
             if consumer.credit_bytes < i64::MAX {
                 consumer.credit_bytes -= message.len() as i64 - 4;
             }
-            self.actions.attach_output(conn);
+            ctx.actions.attach_output(conn);
             conn.move_event(message);
-            self.metrics.stats.sent_besides += 1;
+            ctx.metrics.stats.sent_besides += 1;
         }
         self.consumers.count_changes_sent(changes);
         match outcome {
             ScanOutcome::Paused => return ReaderWait::Turn,
             ScanOutcome::Missing(after) => return ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
             ScanOutcome::CaughtUp => self.consumers.set_idle(conn.id),
-            ScanOutcome::Failed(error) => self.fail_feed(conn, error),
+            ScanOutcome::Failed(error) => self.fail_feed(ctx, conn, error),
         }
         ReaderWait::Nothing
     }
+}
+
+/// Returns whether the request resumes a feed at a position that this shard has applied. Any other start needs a barrier.
+#[cold]
+pub(super) fn has_feed_position(ctx: &ShardContext, frame: &[u8]) -> bool {
+    let start = split_header(frame).and_then(|(_, op, body)| FeedSelection::decode(op, body).ok()).map(|request| request.params.start);
+    matches!(start, Some(FeedStart::Position(at)) if at.cluster == ctx.history.tip().cluster && at.zxid <= ctx.state.applied())
+}
+
+/// Checks the paths, their ACLs and the watch limits.
+fn admit_feed(
+    ctx: &mut ShardContext,
+    watches: &mut Watches,
+    conn: &ClientConn,
+    selection: &FeedSelection<'_>,
+    ids: &Identities,
+) -> Result<FeedPaths, Code> {
+    let tops = [&[selection.params.path], &selection.more_paths[..]].concat();
+    let is_too_large = tops.len() > PATHS_MAX || tops.iter().map(|top| top.len()).sum::<usize>() > PATH_BYTES_MAX;
+    if is_too_large || !tops.iter().all(|top| path::validate(top)) {
+        return Err(Code::BAD_ARGUMENTS);
+    }
+    let reads = ctx.read_context(watches, conn, ids);
+    let denied = tops.iter().find(|top| matches!(reads.readable(top), Err(Code::NO_AUTH)));
+    if let Some(WatchLimit { most, what }) = reads.too_many_watches(&Request::AddWatch { path: tops[0].into(), mode: 0 }) {
+        ctx.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("feed rejected: limit of {most} {what} reached"));
+        return Err(Code::SYSTEM_ERROR);
+    }
+    if let Some(top) = denied.filter(|_| ctx.audit.is_enabled()) {
+        ctx.audit.on_denied_read(conn, "feed", top);
+    }
+    if denied.is_some() { Err(Code::NO_AUTH) } else { Ok(FeedPaths::new(&tops, selection.params.recursive)) }
 }
 
 /// Appends the next snapshot message, and after the last node the marker that ends the snapshot. Returns the number of nodes.

@@ -1,10 +1,11 @@
-//! The connections of one shard that have no session yet: their deadlines, and the limit on handshakes in the pipeline.
+//! The connections of one shard that have no session yet: their deadlines, and the limit on handshakes in the pipeline. The
+//! handlers are in `connect`.
 
 use super::conn::{ClientConn, ConnPhase};
 use super::connection_table::ConnectionTable;
 use crate::conn_id::ConnId;
 use falconer_wire::zxid::Zxid;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum handshakes per shard in the pipeline. Established sessions queue behind these and those of all other shards and servers.
 const ATTACHING_MAX: usize = 64;
@@ -17,8 +18,8 @@ pub(super) struct Handshakes {
     deadlines: VecDeque<(u64, ConnId)>,
     /// Connections in phase `Parked`, each with the zxid that it waits for.
     parked: Vec<(Zxid, ConnId)>,
-    /// Number of connections in phase `Attaching`, and of those that resume a session.
-    attaching: usize,
+    /// Connections in phase `Attaching`, and the number of those that resume a session.
+    attaching: BTreeSet<ConnId>,
     resuming: usize,
 }
 
@@ -46,27 +47,26 @@ impl Handshakes {
 
     /// Returns whether a handshake may be submitted now.
     pub(super) fn may_attach(&self, is_new: bool) -> bool {
-        self.attaching < ATTACHING_MAX && !(is_new && self.resuming > RESUMING_MANY)
+        self.attaching.len() < ATTACHING_MAX && !(is_new && self.resuming > RESUMING_MANY)
     }
 
     /// `session` is 0 for a new session.
     pub(super) fn begin_attaching(&mut self, conn: &mut ClientConn, session: i64) {
         assert!(matches!(conn.phase, ConnPhase::Handshake | ConnPhase::Parked { .. }), "handshake in phase {:?}", conn.phase);
         (conn.phase, conn.session) = (ConnPhase::Attaching, session);
-        self.attaching += 1;
+        self.attaching.insert(conn.id);
         self.resuming += usize::from(session != 0);
     }
 
-    /// Moves the connection to `phase`, which ends its handshake if that is in the pipeline.
-    pub(super) fn finish(&mut self, conn: &mut ClientConn, phase: ConnPhase) {
-        if std::mem::replace(&mut conn.phase, phase) == ConnPhase::Attaching {
-            self.attaching -= 1;
+    /// Ends the connection's handshake, if that is in the pipeline.
+    pub(super) fn end_attaching(&mut self, conn: &ClientConn) {
+        if self.attaching.remove(&conn.id) {
             self.resuming -= usize::from(conn.session != 0);
         }
     }
 
     pub(super) fn assert_invariants(&self, conns: &ConnectionTable) {
         let attaching = || conns.iter().filter(|conn| conn.phase == ConnPhase::Attaching);
-        assert_eq!((self.attaching, self.resuming), (attaching().count(), attaching().filter(|conn| conn.session != 0).count()));
+        assert_eq!((self.attaching.len(), self.resuming), (attaching().count(), attaching().filter(|conn| conn.session != 0).count()));
     }
 }

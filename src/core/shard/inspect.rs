@@ -50,28 +50,35 @@ const WATCHES_MAX: usize = 2000;
 impl Shard {
     #[inline]
     pub fn stats(&self) -> ShardStats {
-        let ConnectionUsage { unparsed_bytes, queued_bytes, held_bytes, outstanding } = *self.conns.usage();
-        ShardStats { connections: self.conns.count() as u64, outstanding, unparsed_bytes, queued_bytes, held_bytes, ..self.metrics.stats }
+        let ConnectionUsage { unparsed_bytes, queued_bytes, held_bytes, outstanding } = *self.ctx.conns.usage();
+        ShardStats {
+            connections: self.ctx.conns.count() as u64,
+            outstanding,
+            unparsed_bytes,
+            queued_bytes,
+            held_bytes,
+            ..self.ctx.metrics.stats
+        }
     }
 
     /// Resets latencies and counters (`srst`).
     pub fn reset_stats(&mut self) {
-        self.metrics.stats = ShardStats::default();
+        self.ctx.metrics.stats = ShardStats::default();
     }
 
     /// Resets the statistics of every connection (`crst`).
     pub fn reset_conn_stats(&mut self) {
-        self.conns.reset_stats();
+        self.ctx.conns.reset_stats();
     }
 
     /// Returns the response latencies since startup.
     pub fn meter(&self) -> &LatencyMeter {
-        &self.metrics.meter
+        &self.ctx.metrics.meter
     }
 
     /// Takes the request samples, slowest writes and most expensive reads recorded since the last call.
     pub fn take_samples(&mut self) -> (Vec<RequestSample>, Vec<SlowRequest>) {
-        self.metrics.take_samples()
+        self.ctx.metrics.take_samples()
     }
 
     /// Serves a request frame (without length prefix) as a client with identities `ids`. The response includes its length prefix.
@@ -79,12 +86,12 @@ impl Shard {
         let mut out = Vec::new();
         let Some((xid, op, body)) = split_header(frame) else { return out };
         if is_sequenced(op) || Request::decode(op, body).is_ok_and(|request| watches_requested(&request).0 > 0) {
-            response::reply(&mut out, xid, self.state.applied(), Code::BAD_ARGUMENTS);
+            response::reply(&mut out, xid, self.ctx.state.applied(), Code::BAD_ARGUMENTS);
             return out;
         }
         let ids = Identities::new(ids);
-        ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, &ids).serve(
-            &self.keeper,
+        ReadContext::new(&self.ctx.config, &self.ctx.state, self.delivery.watches_mut(), &mut self.ctx.children_cache, &ids).serve(
+            &self.ctx.keeper,
             xid,
             op,
             body,
@@ -98,7 +105,7 @@ impl Shard {
     pub fn sample_watches(&self) -> Vec<WatchSample> {
         let (stands_for, watches) = self.watches().sample(WATCHES_MAX);
         let known = watches.filter_map(|(id, path)| {
-            let conn = self.conns.get(id)?;
+            let conn = self.ctx.conns.get(id)?;
             let (address, session) = (conn.peer.ip(), conn.session);
             Some(WatchSample { stands_for, address, session, identity: shortened(&conn.ids.name()), path: shortened(path) })
         });
@@ -108,7 +115,7 @@ impl Shard {
     /// Returns the page of data watches that starts at `from`, sized to fit one loop iteration.
     pub fn data_watches(&self, from: WatchTableCursor) -> WatchPage {
         let mut watches = Vec::new();
-        let list = |id, path: &str| watches.push((self.conns.get(id).map_or(0, |conn| conn.session), path.to_owned()));
+        let list = |id, path: &str| watches.push((self.ctx.conns.get(id).map_or(0, |conn| conn.session), path.to_owned()));
         WatchPage { next: self.watches().for_each_data(from, PAGE_BYTES_MAX, list), watches }
     }
 
@@ -116,7 +123,7 @@ impl Shard {
     pub fn watchers(&self, path: &str, limit: usize) -> (Vec<NodeWatcher>, usize) {
         let found = self.watches().watchers(path);
         let known = found.iter().filter_map(|(id, from_above)| {
-            let conn = self.conns.get(*id)?;
+            let conn = self.ctx.conns.get(*id)?;
             Some(NodeWatcher { session: conn.session, address: conn.peer.ip().to_canonical(), from_above: *from_above })
         });
         (known.take(limit).collect(), found.len())

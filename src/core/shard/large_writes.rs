@@ -3,9 +3,9 @@
 //! Such a write is copied several times on its way into the tree, which no fixed share could cover on a small server. It therefore reserves
 //! that memory from what the tree leaves. It waits while other large writes hold the memory, and is rejected if there is not enough.
 
-use super::Shard;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, QueuedRequest};
+use super::context::ShardContext;
 use super::scheduler::WaitReason;
 use crate::conn_id::ConnId;
 use falconer_wire::code::Code;
@@ -55,9 +55,79 @@ impl LargeWrites {
         let unused = self.0.iter_mut().filter(|held| held.conn == conn.id && held.sequence == conn.next_sequence);
         unused.for_each(|held| held.sequence = Origin::NO_REQUEST);
     }
+
+    /// Pauses a connection in the middle of a large frame, if the writes in progress need the memory that the rest would take.
+    #[cold]
+    pub(super) fn pace_frame(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn, partial: &[u8]) {
+        let frame_bytes = partial.first_chunk().map_or(0, |len| u32::from_be_bytes(*len).into());
+        // The previous frame may have been a malformed write.
+        self.abandon(conn);
+        let reserved_bytes = ctx.budgets.reserved_bytes();
+        if reserved_bytes > 0 && reserved_bytes + frame_bytes > ctx.unbuffered_bytes() {
+            ctx.scheduler.wait(conn, WaitReason::Until(ctx.now_ms + RETRY_MS));
+        }
+    }
+
+    /// Reserves the memory for the connection's next write. Returns false if it has rejected the write instead.
+    #[cold]
+    pub(super) fn admit(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        xid: i32,
+        op: i32,
+        body: &[u8],
+    ) -> Result<bool, WaitReason> {
+        let (sequence, spare_bytes, retry) = (conn.next_sequence, ctx.unbuffered_bytes(), WaitReason::Until(ctx.now_ms + RETRY_MS));
+        let bytes = body.len() as u64 * if ctx.history.hub().is_recording() { RECORDED_COPIES } else { COPIES };
+        let is_own = |held: &Reservation| held.conn == conn.id && held.sequence == sequence;
+        if !self.0.iter().any(is_own) {
+            match ctx.budgets.reserve(bytes, spare_bytes) {
+                Ok(()) => {
+                    let waits_until_ms = Some(ctx.now_ms + RESIDENT_WAIT_MS);
+                    self.0.push(Reservation { conn: conn.id, sequence, bytes, used_ms: ctx.now_ms, waits_until_ms });
+                }
+                Err(0) => {}
+                Err(_) => return Err(retry),
+            }
+        }
+        if let Some(held) = self.0.iter_mut().find(|held| is_own(held)) {
+            // The request itself is resident already, and the rest is not needed at once.
+            held.waits_until_ms.take_if(|_| ctx.budgets.has_free(bytes / 2));
+            match held.waits_until_ms {
+                None => return Ok(true),
+                Some(until_ms) if ctx.now_ms < until_ms => return Err(retry),
+                Some(_) => {}
+            }
+        }
+        // The rejection must follow the responses to earlier requests.
+        if !conn.pending.is_empty() {
+            return Err(retry);
+        }
+        self.abandon(conn);
+        let message = || format!("write rejected: it needs {} MiB of free memory; add memory or delete nodes", bytes >> 20);
+        ctx.metrics.on_limit(ClientLimit::Frame, conn.peer, message);
+        ctx.audit.on_rejected(conn, op, body, ctx.now_ms);
+        response::reply(&mut conn.output, xid, ctx.applied, Code::SYSTEM_ERROR);
+        ctx.metrics.on_response(conn, xid, op, ctx.applied, ctx.now_us);
+        Ok(false)
+    }
+
+    /// Releases the reservations of finished writes, and keeps unread responses within the memory that the tree leaves.
+    pub(super) fn tick(&mut self, ctx: &mut ShardContext) {
+        let ShardContext { conns, budgets, now_ms, .. } = ctx;
+        for held in self.0.iter_mut().filter(|held| conns.get(held.conn).is_some_and(|conn| held.is_used_by(conn))) {
+            held.used_ms = *now_ms;
+        }
+        self.0.extract_if(.., |held| *now_ms >= held.used_ms + RELEASE_DELAY_MS).for_each(|held| budgets.release(held.bytes));
+        // The other half is for the responses that exceed the limit, and for requests.
+        if ctx.budgets.queued.cap((ctx.spare_bytes() / 2).max(OUTPUT_BYTES_MAX as u64)) {
+            ctx.apply_budgets();
+        }
+    }
 }
 
-impl Shard {
+impl ShardContext {
     /// Returns the memory that the tree leaves for large requests and responses.
     fn spare_bytes(&self) -> u64 {
         self.budgets.memory_bytes().saturating_sub(self.state.data_bytes() + self.state.node_count() as u64 * NODE_BYTES)
@@ -67,68 +137,5 @@ impl Shard {
     fn unbuffered_bytes(&self) -> u64 {
         let usage = self.conns.usage();
         self.spare_bytes().saturating_sub(usage.unparsed_bytes + usage.queued_bytes + self.budgets.buffered_elsewhere())
-    }
-
-    /// Pauses a connection in the middle of a large frame, if the writes in progress need the memory that the rest would take.
-    #[cold]
-    pub(super) fn pace_large_frame(&mut self, conn: &mut ClientConn, partial: &[u8]) {
-        let frame_bytes = partial.first_chunk().map_or(0, |len| u32::from_be_bytes(*len).into());
-        // The previous frame may have been a malformed write.
-        self.large_writes.abandon(conn);
-        let reserved_bytes = self.budgets.reserved_bytes();
-        if reserved_bytes > 0 && reserved_bytes + frame_bytes > self.unbuffered_bytes() {
-            self.scheduler.wait(conn, WaitReason::Until(self.now_ms + RETRY_MS));
-        }
-    }
-
-    /// Reserves the memory for the connection's next write. Returns false if it has rejected the write instead.
-    #[cold]
-    pub(super) fn admit_large_write(&mut self, conn: &mut ClientConn, xid: i32, op: i32, body: &[u8]) -> Result<bool, WaitReason> {
-        let (sequence, spare_bytes, retry) = (conn.next_sequence, self.unbuffered_bytes(), WaitReason::Until(self.now_ms + RETRY_MS));
-        let bytes = body.len() as u64 * if self.history.hub().is_recording() { RECORDED_COPIES } else { COPIES };
-        let is_own = |held: &Reservation| held.conn == conn.id && held.sequence == sequence;
-        if !self.large_writes.0.iter().any(is_own) {
-            match self.budgets.reserve(bytes, spare_bytes) {
-                Ok(()) => {
-                    let waits_until_ms = Some(self.now_ms + RESIDENT_WAIT_MS);
-                    self.large_writes.0.push(Reservation { conn: conn.id, sequence, bytes, used_ms: self.now_ms, waits_until_ms });
-                }
-                Err(0) => {}
-                Err(_) => return Err(retry),
-            }
-        }
-        if let Some(held) = self.large_writes.0.iter_mut().find(|held| is_own(held)) {
-            // The request itself is resident already, and the rest is not needed at once.
-            held.waits_until_ms.take_if(|_| self.budgets.has_free(bytes / 2));
-            match held.waits_until_ms {
-                None => return Ok(true),
-                Some(until_ms) if self.now_ms < until_ms => return Err(retry),
-                Some(_) => {}
-            }
-        }
-        // The rejection must follow the responses to earlier requests.
-        if !conn.pending.is_empty() {
-            return Err(retry);
-        }
-        self.large_writes.abandon(conn);
-        let message = || format!("write rejected: it needs {} MiB of free memory; add memory or delete nodes", bytes >> 20);
-        self.metrics.on_limit(ClientLimit::Frame, conn.peer, message);
-        self.audit.on_rejected(conn, op, body, self.now_ms);
-        response::reply(&mut conn.output, xid, self.applied, Code::SYSTEM_ERROR);
-        self.metrics.on_response(conn, xid, op, self.applied, self.now_us);
-        Ok(false)
-    }
-
-    /// Releases the reservations of finished writes, and keeps unread responses within the memory that the tree leaves.
-    pub(super) fn tick_large_writes(&mut self) {
-        let Shard { large_writes, conns, budgets, now_ms, .. } = self;
-        for held in large_writes.0.iter_mut().filter(|held| conns.get(held.conn).is_some_and(|conn| held.is_used_by(conn))) {
-            held.used_ms = *now_ms;
-        }
-        large_writes.0.extract_if(.., |held| *now_ms >= held.used_ms + RELEASE_DELAY_MS).for_each(|held| budgets.release(held.bytes));
-        // The other half is for the responses that exceed the limit, and for requests.
-        if self.budgets.queued.cap((self.spare_bytes() / 2).max(OUTPUT_BYTES_MAX as u64)) {
-            self.apply_budgets();
-        }
     }
 }

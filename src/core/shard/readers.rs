@@ -6,6 +6,10 @@
 use super::Shard;
 use super::actions::EVENT_FLUSHES_PER_ITERATION;
 use super::conn::ClientConn;
+use super::consumers::Consumers;
+use super::context::ShardContext;
+use super::replay::Replays;
+use super::watch_delivery::WatchDelivery;
 use crate::conn_id::ConnId;
 use crate::feed::{ArchiveOutcome, ArchiveRead, ArchiveReply, ChangeHistory, FeedHub, is_mark};
 use crate::handoff::committed::CommittedBatch;
@@ -37,6 +41,8 @@ pub(super) enum ReaderWait {
     Archive(ArchiveRead),
     /// The reader has ended, or its owner will wake it.
     Nothing,
+    /// The replay has ended, and the requests that waited for it can run.
+    Done,
 }
 
 /// A FIFO queue that holds each reader at most once.
@@ -122,7 +128,7 @@ impl ReaderQueue {
             ReaderWait::Turn | ReaderWait::Iteration => self.wake(reader),
             ReaderWait::Output => _ = self.blocked.insert(reader),
             ReaderWait::Archive(read) if self.in_flight != Some(Some(reader)) => _ = self.fetching.insert(reader, read),
-            ReaderWait::Archive(_) | ReaderWait::Nothing => {}
+            ReaderWait::Archive(_) | ReaderWait::Nothing | ReaderWait::Done => {}
         }
     }
 
@@ -137,125 +143,149 @@ impl ReaderQueue {
     }
 }
 
-impl Shard {
-    /// Connects the shard to its server's change feed. Call before it applies a batch, and after `Pipeline::set_feed`.
-    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
-        self.history = ChangeHistory::new(hub);
-    }
+/// The readers of one shard, and their schedule.
+#[derive(Default)]
+pub(super) struct Readers {
+    pub queue: ReaderQueue,
+    pub consumers: Consumers,
+    pub replays: Replays,
+}
 
+impl Readers {
     /// Adds a batch to the history before the shard applies it.
     #[inline]
-    pub(super) fn record_history(&mut self, committed: &CommittedBatch) {
+    pub(super) fn on_batch(&mut self, ctx: &mut ShardContext, committed: &CommittedBatch) {
         let Some(batch) = committed.batch() else { return };
         let changes = committed.recorded();
-        self.history.on_batch(batch, changes);
+        ctx.history.on_batch(batch, changes);
         if !self.consumers.is_empty() {
-            self.consumers.on_batch(changes.map(Arc::as_ref), self.history.previous_tip(), &mut self.readers);
+            self.consumers.on_batch(changes.map(Arc::as_ref), ctx.history.previous_tip(), &mut self.queue);
         }
         if let Some(changes) = changes {
-            self.consumers.marks.on_batch(changes, self.now_ms);
-            if self.replays_watches() {
-                self.replays.on_batch(changes, &self.sessions);
+            self.consumers.marks.on_batch(changes, ctx.now_ms);
+            if self.replays.is_enabled {
+                self.replays.on_batch(changes, &ctx.sessions);
             }
-        } else if self.history.hub().is_recording() && batch.txns().any(is_mark) {
+        } else if ctx.history.hub().is_recording() && batch.txns().any(is_mark) {
             // The mark that starts the recording is not recorded itself.
-            self.consumers.marks.on_mark(self.now_ms);
+            self.consumers.marks.on_mark(ctx.now_ms);
         }
-    }
-
-    /// Runs the ready readers until this iteration's budget is spent.
-    pub(super) fn run_readers(&mut self) {
-        // Output beyond one iteration's flushes would leave the cache before it is sent, and need more buffers.
-        let (mut work, flushes_max) = (0, self.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION);
-        while work < TURN_WORK_MAX
-            && self.actions.event_flushes() < flushes_max
-            && let Some(reader) = self.readers.ready.pop()
-        {
-            // With many consumers, each has left the cache since the last change.
-            if let Some(Reader::Feed(id)) = self.readers.ready.queue.get(PREFETCH_DISTANCE) {
-                self.conns.prefetch(*id);
-                self.consumers.prefetch(*id);
-            }
-            work += self.run_reader(reader);
-        }
-        let sent = self.consumers.take_changes_sent();
-        self.history.hub().update_stats(|stats| stats.changes_sent += sent);
-    }
-
-    fn run_reader(&mut self, reader: Reader) -> u64 {
-        let (Reader::Feed(id) | Reader::Replay(id)) = reader;
-        let mut work = RUN_WORK;
-        self.readers.fetching.remove(&reader);
-        self.with_conn(id, |shard, conn| {
-            // Half of the output limit, so that the connection's requests are still executed.
-            let limit = shard.config.bounds.output_bytes(shard.conns.queued_bytes_with(conn)) / 2;
-            let wait = match (limit.clamp(1, OUTPUT_BYTES_MAX).saturating_sub(conn.unsent()), reader) {
-                (0, _) => ReaderWait::Output,
-                (room, Reader::Feed(_)) => shard.run_consumer(conn, room, &mut work),
-                (room, Reader::Replay(_)) => shard.run_replay(conn, room, &mut work),
-            };
-            if matches!(wait, ReaderWait::Iteration) {
-                work += TURN_WORK_MAX / 8;
-            }
-            shard.readers.wait(reader, wait);
-        });
-        // One large transaction must not leave a large buffer behind.
-        self.readers.scratch.clear();
-        self.readers.scratch.shrink_to(2 * OUTPUT_BYTES_MAX);
-        work
     }
 
     /// Handles the completion of a send, before `in_flight` is cleared.
     #[inline]
-    pub(super) fn on_sent_to_readers(&mut self, conn: &ClientConn) {
-        if !self.readers.blocked.is_empty() {
+    pub(super) fn on_sent(&mut self, conn: &ClientConn) {
+        if !self.queue.blocked.is_empty() {
             for reader in [Reader::Feed(conn.id), Reader::Replay(conn.id)] {
-                if self.readers.blocked.remove(&reader) {
-                    self.readers.wake(reader);
+                if self.queue.blocked.remove(&reader) {
+                    self.queue.wake(reader);
                 }
             }
         }
         self.replays.on_sent(conn);
     }
 
-    pub(super) fn tick_readers(&mut self) {
-        let ReaderQueue { ready, delayed, fetching, in_flight, .. } = &mut self.readers;
+    pub(super) fn tick(&mut self, ctx: &mut ShardContext, delivery: &WatchDelivery) {
+        let ReaderQueue { ready, delayed, fetching, in_flight, .. } = &mut self.queue;
         if ready.is_empty() && fetching.is_empty() && in_flight.is_none() {
-            self.history.set_fetched(Vec::new());
+            ctx.history.set_fetched(Vec::new());
         }
         std::mem::take(delayed).into_iter().for_each(|reader| ready.insert(reader));
         if !self.consumers.is_empty() {
-            self.tick_consumers();
+            self.tick_consumers(ctx);
         }
-        self.tick_replays();
+        self.replays.tick(ctx, delivery, &self.queue);
+    }
+
+    pub(super) fn on_conn_closed(&mut self, ctx: &ShardContext, id: ConnId) {
+        self.end_feed(ctx, id);
+        self.end_replay(id);
+    }
+}
+
+impl Shard {
+    /// Connects the shard to its server's change feed. Call before it applies a batch, and after `Pipeline::set_feed`.
+    pub fn set_feed(&mut self, hub: Arc<FeedHub>) {
+        self.ctx.history = ChangeHistory::new(hub);
+    }
+
+    /// Enables watch replay. The feed must be configured to buffer always, or the shard does not see delivery marks.
+    pub fn set_watch_replay(&mut self, enabled: bool) {
+        self.readers.replays.is_enabled = enabled;
+    }
+
+    /// Runs the ready readers until this iteration's budget is spent.
+    pub(super) fn run_readers(&mut self) {
+        // Output beyond one iteration's flushes would leave the cache before it is sent, and need more buffers.
+        let (mut work, flushes_max) = (0, self.ctx.actions.event_flushes() + EVENT_FLUSHES_PER_ITERATION);
+        while work < TURN_WORK_MAX
+            && self.ctx.actions.event_flushes() < flushes_max
+            && let Some(reader) = self.readers.queue.ready.pop()
+        {
+            // With many consumers, each has left the cache since the last change.
+            if let Some(Reader::Feed(id)) = self.readers.queue.ready.queue.get(PREFETCH_DISTANCE) {
+                self.ctx.conns.prefetch(*id);
+                self.readers.consumers.prefetch(*id);
+            }
+            work += self.run_reader(reader);
+        }
+        let sent = self.readers.consumers.take_changes_sent();
+        self.ctx.history.hub().update_stats(|stats| stats.changes_sent += sent);
+    }
+
+    fn run_reader(&mut self, reader: Reader) -> u64 {
+        let (Reader::Feed(id) | Reader::Replay(id)) = reader;
+        let mut work = RUN_WORK;
+        self.readers.queue.fetching.remove(&reader);
+        self.with_conn(id, |shard, conn| {
+            // Half of the output limit, so that the connection's requests are still executed.
+            let limit = shard.ctx.config.bounds.output_bytes(shard.ctx.conns.queued_bytes_with(conn)) / 2;
+            let wait = match (limit.clamp(1, OUTPUT_BYTES_MAX).saturating_sub(conn.unsent()), reader) {
+                (0, _) => ReaderWait::Output,
+                (room, Reader::Feed(_)) => shard.readers.run_consumer(&mut shard.ctx, conn, room, &mut work),
+                (room, Reader::Replay(_)) => shard.readers.run_replay(&mut shard.ctx, &mut shard.delivery, conn, room, &mut work),
+            };
+            match wait {
+                ReaderWait::Iteration => work += TURN_WORK_MAX / 8,
+                ReaderWait::Done => shard.run(conn),
+                _ => {}
+            }
+            shard.readers.queue.wait(reader, wait);
+        });
+        // One large transaction must not leave a large buffer behind.
+        self.readers.queue.scratch.clear();
+        self.readers.queue.scratch.shrink_to(2 * OUTPUT_BYTES_MAX);
+        work
     }
 
     /// Takes the next read for the archive. Call at the end of every loop iteration and pass the result to [`Shard::archive_reply`].
     pub fn next_archive_read(&mut self) -> Option<ArchiveRead> {
-        self.readers.start_fetch()
+        self.readers.queue.start_fetch()
     }
 
     pub fn archive_reply(&mut self, reply: ArchiveReply) {
-        let Some(reader) = self.readers.in_flight.take().expect("an archive read is in flight") else { return };
+        let Some(reader) = self.readers.queue.in_flight.take().expect("an archive read is in flight") else { return };
         let (Reader::Feed(id) | Reader::Replay(id)) = reader;
         match (reply.0, reader) {
             (ArchiveOutcome::Batches(batches), _) => {
-                self.history.set_fetched(batches);
-                let ReaderQueue { ready, fetching, .. } = &mut self.readers;
-                let is_served = |_: &Reader, read: &mut ArchiveRead| read.watermark_of.is_none() && self.history.covers(read.after);
+                self.ctx.history.set_fetched(batches);
+                let ReaderQueue { ready, fetching, .. } = &mut self.readers.queue;
+                let is_served = |_: &Reader, read: &mut ArchiveRead| read.watermark_of.is_none() && self.ctx.history.covers(read.after);
                 fetching.extract_if(.., is_served).for_each(|(reader, _)| ready.insert(reader));
                 // At once, because the next reply replaces these batches.
                 self.run_reader(reader);
             }
-            (ArchiveOutcome::NotYet, _) => _ = self.readers.delayed.insert(reader),
+            (ArchiveOutcome::NotYet, _) => _ = self.readers.queue.delayed.insert(reader),
             (ArchiveOutcome::Watermark(watermark), _) => {
-                self.replays.on_watermark(id, watermark);
-                self.readers.wake(reader);
+                self.readers.replays.on_watermark(id, watermark);
+                self.readers.queue.wake(reader);
             }
-            (ArchiveOutcome::Failed(error), Reader::Feed(_)) => self.with_conn(id, |shard, conn| shard.fail_feed(conn, error)),
+            (ArchiveOutcome::Failed(error), Reader::Feed(_)) => {
+                self.with_conn(id, |shard, conn| shard.readers.fail_feed(&shard.ctx, conn, error))
+            }
             (ArchiveOutcome::Failed(error), Reader::Replay(_)) => {
-                self.replays.on_failed(id, error);
-                self.readers.wake(reader);
+                self.readers.replays.on_failed(id, error);
+                self.readers.queue.wake(reader);
             }
         }
     }

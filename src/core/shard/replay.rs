@@ -8,12 +8,13 @@
 //! acknowledgement for events. A client counts as having received them if it still sends requests [`CONFIRM_TIMEOUTS`] session timeouts
 //! after the kernel took them, because stock clients drop a connection that has been silent for two thirds of the timeout.
 
-use super::Shard;
 use super::conn::{ClientConn, ConnPhase, split_header};
+use super::context::ShardContext;
 use super::events::send_event;
-use super::readers::{Reader, ReaderQueue, ReaderWait};
+use super::readers::{Reader, ReaderQueue, ReaderWait, Readers};
 use super::scheduler::WaitReason;
 use super::session_table::SessionTable;
+use super::watch_delivery::WatchDelivery;
 use crate::acl::identities::AclResultCache;
 use crate::acl::perm;
 use crate::conn_id::ConnId;
@@ -82,7 +83,7 @@ enum Confirmation {
 
 #[derive(Default)]
 pub(super) struct Replays {
-    is_enabled: bool,
+    pub is_enabled: bool,
     running: BTreeMap<ConnId, Replay>,
     /// The connections that have set persistent watches.
     watchers: BTreeMap<ConnId, Confirmation>,
@@ -151,33 +152,73 @@ impl Replays {
     pub(super) fn waiting_conns(&self, readers: &ReaderQueue) -> impl Iterator<Item = ConnId> {
         self.running.keys().copied().filter(|id| !readers.is_blocked(Reader::Replay(*id)))
     }
+
+    /// Replaces the zxid in the response to a setWatches, which ends the output, with the client's own. A client splits its watches over
+    /// several requests, and must not advance its last zxid until all of them have been replayed.
+    #[inline]
+    pub(super) fn hold_back_zxid(&self, conn: &mut ClientConn, op: i32, body: &[u8]) {
+        if matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2)
+            && self.is_enabled
+            && let (Some(relative_zxid), Some(zxid_and_code)) = (body.first_chunk::<8>(), conn.output.last_chunk_mut::<12>())
+        {
+            zxid_and_code[..8].copy_from_slice(relative_zxid);
+        }
+    }
+
+    /// Answers waiting pings, advances the confirmation of every watcher, and submits the delivery marks that are due.
+    pub(super) fn tick(&mut self, ctx: &mut ShardContext, delivery: &WatchDelivery, readers: &ReaderQueue) {
+        // A client that does not take its output would not read the responses either.
+        let waiting: Vec<_> = self.waiting_conns(readers).map(|id| (id, self.running[&id].seen)).collect();
+        waiting.into_iter().for_each(|(id, seen)| ctx.send_to(id, |ctx, conn| answer_pings(ctx, conn, seen)));
+        let ShardContext { conns, state, submits, now_ms, .. } = ctx;
+        for (id, confirmation) in &mut self.watchers {
+            let Some(conn) = conns.get_mut(*id).filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only()) else { continue };
+            let is_behind = conn.replay == ReplayPhase::Running || delivery.has_backlog() && delivery.watches().is_behind(*id);
+            // A local session has no transactions.
+            let needs_mark = || {
+                let is_stale = self.watermarks.get(conn.session).is_none_or(|watermark| watermark < self.last_activity);
+                is_stale && state.session(conn.session).is_some()
+            };
+            *confirmation = match *confirmation {
+                Confirmation::Start if !is_behind => Confirmation::Sending { bytes: conn.unsent() + conn.withheld_bytes },
+                Confirmation::Sending { bytes } if bytes == 0 || conn.unsent() == 0 => {
+                    Confirmation::Waiting { until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.timeout_ms as u64 }
+                }
+                Confirmation::Waiting { until_ms } if *now_ms >= until_ms && conn.unparsed() == 0 => {
+                    Confirmation::Listening { requests: conn.figures.received }
+                }
+                Confirmation::Listening { requests } if conn.figures.received > requests && needs_mark() && !submits.is_full() => {
+                    submits.push_delivery_mark(conn);
+                    Confirmation::Marking
+                }
+                unchanged => unchanged,
+            };
+        }
+    }
 }
 
-impl Shard {
-    /// Enables watch replay. The feed must be configured to buffer always, or the shard does not see delivery marks.
-    pub fn set_watch_replay(&mut self, enabled: bool) {
-        self.replays.is_enabled = enabled;
-    }
-
-    #[inline]
-    pub(super) fn replays_watches(&self) -> bool {
-        self.replays.is_enabled
-    }
-
+impl Readers {
     /// Starts the replay for a setWatches2. Returns `Ok` if the request can be served: the replay is done, or there is nothing to replay.
-    pub(super) fn replay_first(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
+    pub(super) fn replay_first(
+        &mut self,
+        ctx: &mut ShardContext,
+        live: &mut Watches,
+        conn: &mut ClientConn,
+        frame: &[u8],
+    ) -> Result<(), WaitReason> {
         let Some((_, op, body)) = split_header(frame) else { unreachable!("header was already parsed") };
         if conn.replay == ReplayPhase::Done {
             return Ok(());
         }
-        if !conn.pending.is_empty() || !self.scheduler.may_decode(frame) {
+        if !conn.pending.is_empty() || !ctx.scheduler.may_decode(frame) {
             return Err(WaitReason::Iteration);
         }
         conn.replay = ReplayPhase::Done;
         // If the request is malformed or over a limit, the normal path produces the error.
         let Ok(request) = Request::decode(op, body) else { return Ok(()) };
         let (Request::SetWatches2(set), ids) = (&request, conn.ids.clone()) else { unreachable!("checked by the caller") };
-        if set.persistent.len() + set.persistent_recursive.len() == 0 || self.read_context(conn, &ids).too_many_watches(&request).is_some()
+        if set.persistent.len() + set.persistent_recursive.len() == 0
+            || ctx.read_context(live, conn, &ids).too_many_watches(&request).is_some()
         {
             return Ok(());
         }
@@ -186,15 +227,15 @@ impl Shard {
             WatchList::PersistentRecursive => Some((Box::from(path), WatchKind::PersistentRecursive)),
             WatchList::Data | WatchList::Exist | WatchList::Child => None,
         });
-        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) = (persistent.collect(), Watches::new(self.config.hash_key));
+        let (mut paths, mut watches): (Vec<(Box<str>, WatchKind)>, _) = (persistent.collect(), Watches::new(ctx.config.hash_key));
         paths.sort_by(|(one, _), (other, _)| one.cmp(other));
         paths.iter().for_each(|(path, kind)| watches.add(path, conn.id, *kind));
-        self.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
+        ctx.scheduler.charge(conn, paths.len() as u64 * cost::WATCH);
         let watermark = self.replays.watermarks.get(conn.session);
         // A client that has no zxid cannot have missed anything that it knew about.
-        let seen = if set.relative_zxid > 0 { Zxid::from(set.relative_zxid) } else { self.state.applied() };
+        let seen = if set.relative_zxid > 0 { Zxid::from(set.relative_zxid) } else { ctx.state.applied() };
         let after = seen.max(watermark.unwrap_or_default());
-        let needs_watermark = watermark.is_none() && !self.history.covers(after);
+        let needs_watermark = watermark.is_none() && !ctx.history.covers(after);
         self.replays.running.insert(
             conn.id,
             Replay {
@@ -207,29 +248,36 @@ impl Shard {
                 error: None,
             },
         );
-        self.readers.wake(Reader::Replay(conn.id));
+        self.queue.wake(Reader::Replay(conn.id));
         conn.replay = ReplayPhase::Running;
         Err(WaitReason::Replay)
     }
 
     /// Sends the next events, and no further transaction once they take `room` bytes.
-    pub(super) fn run_replay(&mut self, conn: &mut ClientConn, room: usize, work: &mut u64) -> ReaderWait {
+    pub(super) fn run_replay(
+        &mut self,
+        ctx: &mut ShardContext,
+        delivery: &mut WatchDelivery,
+        conn: &mut ClientConn,
+        room: usize,
+        work: &mut u64,
+    ) -> ReaderWait {
         // The client has taken output, and its pings are queued behind the setWatches2.
-        self.sessions.touch(conn, self.now_ms);
-        let Shard { replays, history, readers, config, metrics, audit, state, .. } = self;
-        let Some(Replay { paths, watches, cursor, ahead, needs_watermark, error, .. }) = replays.running.get_mut(&conn.id) else {
+        ctx.sessions.touch(conn, ctx.now_ms);
+        let ShardContext { history, config, metrics, audit, state, .. } = ctx;
+        let Some(Replay { paths, watches, cursor, ahead, needs_watermark, error, .. }) = self.replays.running.get_mut(&conn.id) else {
             return ReaderWait::Nothing;
         };
         if let Some(error) = *error {
-            return self.finish_replay(conn, Some(error));
+            return self.finish_replay(ctx, delivery, conn, Some(error));
         }
         if cursor.position.zxid >= history.tip().zxid {
-            return self.finish_replay(conn, None);
+            return self.finish_replay(ctx, delivery, conn, None);
         }
         if *needs_watermark {
             return ReaderWait::Archive(ArchiveRead { after: cursor.position.zxid, watermark_of: Some(conn.session) });
         }
-        let (frame, acl_cache, mut fired, mut bytes) = (&mut readers.scratch, AclResultCache::default(), Vec::new(), 0);
+        let (frame, acl_cache, mut fired, mut bytes) = (&mut self.queue.scratch, AclResultCache::default(), Vec::new(), 0);
         let ids = conn.ids.clone();
         let may_read = |acl: &[Acl]| acl_cache.permits(&config.auth, acl, perm::READ, &ids);
         let follows = |path: &str| std::iter::successors(Some(path), |at| path::parent(at)).any(|at| is_watched_at(paths, at, path));
@@ -266,97 +314,63 @@ impl Shard {
         match outcome {
             ScanOutcome::Paused => ReaderWait::Turn,
             ScanOutcome::Missing(after) => ReaderWait::Archive(ArchiveRead { after, watermark_of: None }),
-            ScanOutcome::CaughtUp => self.finish_replay(conn, None),
-            ScanOutcome::Failed(error) => self.finish_replay(conn, Some(error)),
+            ScanOutcome::CaughtUp => self.finish_replay(ctx, delivery, conn, None),
+            ScanOutcome::Failed(error) => self.finish_replay(ctx, delivery, conn, Some(error)),
         }
     }
 
     /// Sets the watches and resumes the connection. After an error the client misses events, as it does without replay.
-    fn finish_replay(&mut self, conn: &mut ClientConn, error: Option<FeedError>) -> ReaderWait {
+    fn finish_replay(
+        &mut self,
+        ctx: &mut ShardContext,
+        delivery: &mut WatchDelivery,
+        conn: &mut ClientConn,
+        error: Option<FeedError>,
+    ) -> ReaderWait {
         // Only a connection without backlogged events may set watches.
-        if !self.try_catch_up(conn) {
+        if !delivery.try_catch_up(ctx, conn) {
             return ReaderWait::Iteration;
         }
+        // Catching up closes a connection that has too many events.
+        if conn.phase == ConnPhase::Closing {
+            return ReaderWait::Nothing;
+        }
         let Some(replay) = self.replays.running.remove(&conn.id) else { return ReaderWait::Nothing };
-        self.readers.cancel(Reader::Replay(conn.id));
-        replay.paths.iter().for_each(|(path, kind)| self.delivery.watches_mut().add(path, conn.id, *kind));
-        self.history.hub().update_stats(|stats| if error.is_some() { stats.replays_failed += 1 } else { stats.replays += 1 });
-        if let Some(error) = error.filter(|_| self.now_ms >= self.replays.next_warning_ms) {
-            self.replays.next_warning_ms = self.now_ms + WARN_EVERY_MS;
+        self.queue.cancel(Reader::Replay(conn.id));
+        replay.paths.iter().for_each(|(path, kind)| delivery.watches_mut().add(path, conn.id, *kind));
+        ctx.history.hub().update_stats(|stats| if error.is_some() { stats.replays_failed += 1 } else { stats.replays += 1 });
+        if let Some(error) = error.filter(|_| ctx.now_ms >= self.replays.next_warning_ms) {
+            self.replays.next_warning_ms = ctx.now_ms + WARN_EVERY_MS;
             let (session, after) = (format!("0x{:x}", conn.session), replay.cursor.position.zxid);
             tracing::warn!(address = %conn.peer, %session, %after, %error, "cannot replay missed watch events");
         }
         self.replays.add_watcher(conn.id);
         conn.replay = ReplayPhase::Done;
-        self.run(conn);
-        ReaderWait::Nothing
+        ReaderWait::Done
     }
 
     /// Removes a closing connection.
     pub(super) fn end_replay(&mut self, id: ConnId) {
         self.replays.watchers.remove(&id);
         if self.replays.running.remove(&id).is_some() {
-            self.readers.cancel(Reader::Replay(id));
+            self.queue.cancel(Reader::Replay(id));
         }
     }
+}
 
-    /// Replaces the zxid in the response to a setWatches, which ends the output, with the client's own. A client splits its watches over
-    /// several requests, and must not advance its last zxid until all of them have been replayed.
-    #[inline]
-    pub(super) fn hold_back_zxid(&self, conn: &mut ClientConn, op: i32, body: &[u8]) {
-        if matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2)
-            && self.replays_watches()
-            && let (Some(relative_zxid), Some(zxid_and_code)) = (body.first_chunk::<8>(), conn.output.last_chunk_mut::<12>())
-        {
-            zxid_and_code[..8].copy_from_slice(relative_zxid);
+/// Answers the pings that wait behind a replay, and removes them from the input.
+fn answer_pings(ctx: &mut ShardContext, conn: &mut ClientConn, seen: Zxid) {
+    let (input, mut kept) = (std::mem::take(&mut conn.input), 0);
+    let (bytes, mut frames) = (input.waiting(), JuteReader::new(input.waiting()));
+    while let Ok(Some(frame)) = frames.buffer() {
+        if let Some((xid, opcode::PING, _)) = split_header(frame) {
+            let end = bytes.len() - frames.rest().len();
+            conn.input.add(&bytes[kept..end - 4 - frame.len()]);
+            kept = end;
+            ctx.actions.attach_output(conn);
+            response::reply(&mut conn.output, xid, seen, Code::OK);
+            ctx.metrics.on_response(conn, xid, opcode::PING, seen, ctx.now_us);
         }
     }
-
-    /// Answers the pings that wait behind a replay, and removes them from the input.
-    fn answer_pings(&mut self, conn: &mut ClientConn, seen: Zxid) {
-        let (input, mut kept) = (std::mem::take(&mut conn.input), 0);
-        let (bytes, mut frames) = (input.waiting(), JuteReader::new(input.waiting()));
-        while let Ok(Some(frame)) = frames.buffer() {
-            if let Some((xid, opcode::PING, _)) = split_header(frame) {
-                let end = bytes.len() - frames.rest().len();
-                conn.input.add(&bytes[kept..end - 4 - frame.len()]);
-                kept = end;
-                self.actions.attach_output(conn);
-                response::reply(&mut conn.output, xid, seen, Code::OK);
-                self.metrics.on_response(conn, xid, opcode::PING, seen, self.now_us);
-            }
-        }
-        if kept == 0 { conn.input = input } else { conn.input.add(&bytes[kept..]) }
-    }
-
-    /// Answers waiting pings, advances the confirmation of every watcher, and submits the delivery marks that are due.
-    pub(super) fn tick_replays(&mut self) {
-        // A client that does not take its output would not read the responses either.
-        let waiting: Vec<_> = self.replays.waiting_conns(&self.readers).map(|id| (id, self.replays.running[&id].seen)).collect();
-        waiting.into_iter().for_each(|(id, seen)| self.with_conn(id, |shard, conn| shard.answer_pings(conn, seen)));
-        let Shard { replays, conns, delivery, state, submits, now_ms, .. } = self;
-        for (id, confirmation) in &mut replays.watchers {
-            let Some(conn) = conns.get_mut(*id).filter(|conn| conn.phase == ConnPhase::Open && !conn.is_read_only()) else { continue };
-            let is_behind = conn.replay == ReplayPhase::Running || delivery.has_backlog() && delivery.watches().is_behind(*id);
-            // A local session has no transactions.
-            let needs_mark = || {
-                let is_stale = replays.watermarks.get(conn.session).is_none_or(|watermark| watermark < replays.last_activity);
-                is_stale && state.session(conn.session).is_some()
-            };
-            *confirmation = match *confirmation {
-                Confirmation::Start if !is_behind => Confirmation::Sending { bytes: conn.unsent() + conn.withheld_bytes },
-                Confirmation::Sending { bytes } if bytes == 0 || conn.unsent() == 0 => {
-                    Confirmation::Waiting { until_ms: *now_ms + CONFIRM_TIMEOUTS * conn.timeout_ms as u64 }
-                }
-                Confirmation::Waiting { until_ms } if *now_ms >= until_ms && conn.unparsed() == 0 => {
-                    Confirmation::Listening { requests: conn.figures.received }
-                }
-                Confirmation::Listening { requests } if conn.figures.received > requests && needs_mark() && !submits.is_full() => {
-                    submits.push_delivery_mark(conn);
-                    Confirmation::Marking
-                }
-                unchanged => unchanged,
-            };
-        }
-    }
+    if kept == 0 { conn.input = input } else { conn.input.add(&bytes[kept..]) }
 }

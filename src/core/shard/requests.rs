@@ -1,25 +1,24 @@
-//! Executes a connection's input: splits it into frames, applies the limits, and submits writes to the sequencer. `serve` handles reads.
+//! Executes a connection's input: splits it into frames, applies the limits, and passes each request on to `serve` or `writes`.
 
 use super::client_limit::{ClientLimit, other_protocol};
-use super::conn::{ClientConn, ConnPhase, InputFrame, SubmittedRequest, split_header};
+use super::conn::{ClientConn, ConnPhase, InputFrame, split_header};
+use super::context::ShardContext;
 use super::keeper::detect_framing;
 use super::scheduler::WaitReason;
 use super::submits::STAGED_BYTES_MIN;
+use super::writes::WriteOutcome;
 use super::{Shard, ShardAction};
 use crate::conn_id::ConnId;
 use crate::cost;
 use crate::handoff::message::{ToSequencer, is_sequenced};
 use crate::tree::PREFETCHED_TOGETHER;
 use falconer_wire::code::Code;
-use falconer_wire::limits::{REMOVE_NODES_MAX, TURN_WORK_MAX, WRITE_WORK_MAX};
 use falconer_wire::request::{Request, leading_path, opcode};
 use falconer_wire::{extension, jute, response};
 use std::iter::{once, repeat_n};
 
 /// The sequencer is told whenever this much more of one request has arrived.
 const LARGE_REQUEST_STEP_BYTES: usize = 4 << 20;
-/// It is also told of a write with this cost under Keeper's rules, which let a short request delay heartbeats as much as a large one.
-const BULK_WORK_MIN: u64 = REMOVE_NODES_MAX as u64 * cost::NODE;
 
 impl Shard {
     /// Handles bytes received from a socket.
@@ -35,7 +34,7 @@ impl Shard {
             } else {
                 let used = if conn.input.is_empty() { shard.execute(conn, bytes) } else { 0 };
                 if used < bytes.len() {
-                    shard.buffer_input(conn, &bytes[used..]);
+                    shard.ctx.buffer_input(conn, &bytes[used..]);
                 }
             }
             shard.run(conn);
@@ -43,14 +42,6 @@ impl Shard {
                 shard.enforce_unparsed_limit(conn);
             }
         });
-    }
-
-    pub(super) fn buffer_input(&mut self, conn: &mut ClientConn, bytes: &[u8]) {
-        let before = conn.input.len();
-        conn.input.add(bytes);
-        if conn.input.len() / LARGE_REQUEST_STEP_BYTES > before / LARGE_REQUEST_STEP_BYTES {
-            self.submits.push(ToSequencer::LargeRequest);
-        }
     }
 
     #[inline]
@@ -62,7 +53,7 @@ impl Shard {
             conn.input = input;
             // A connection that waits for its client must not keep others from staging their writes.
             if !conn.waits {
-                self.submits.unstage(conn.id);
+                self.ctx.submits.unstage(conn.id);
             }
         }
     }
@@ -76,19 +67,131 @@ impl Shard {
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
-                self.dismiss(conn);
+                self.ctx.dismiss(conn);
             }
             return;
         }
-        let may_execute = self.may_execute(conn);
+        let may_execute = self.ctx.may_execute(conn);
         match conn.pause_change(may_execute) {
             Some(true) => {
                 let message = || format!("pausing connection: {} requests pending, {} bytes unread", conn.pending.len(), conn.unsent());
-                self.metrics.on_limit(ClientLimit::Pause, conn.peer, message);
-                self.actions.push(ShardAction::Pause(conn.id));
+                self.ctx.metrics.on_limit(ClientLimit::Pause, conn.peer, message);
+                self.ctx.actions.push(ShardAction::Pause(conn.id));
             }
-            Some(false) => self.actions.push(ShardAction::Resume(conn.id)),
+            Some(false) => self.ctx.actions.push(ShardAction::Resume(conn.id)),
             None => {}
+        }
+    }
+
+    /// Executes the complete frames at the start of `bytes`. Returns the number of bytes consumed.
+    fn execute(&mut self, conn: &mut ClientConn, bytes: &[u8]) -> usize {
+        let (mut used, mut prefetched, before) = (0, 0, conn.figures.received);
+        self.ctx.actions.attach_output(conn);
+        if !self.delivery.try_catch_up(&mut self.ctx, conn) {
+            return 0;
+        }
+        while self.ctx.may_execute(conn) {
+            match conn.frame(&bytes[used..], &self.ctx.config.bounds, self.ctx.config.word_argument) {
+                InputFrame::Whole(frame) => {
+                    if used >= prefetched && used + 4 + frame.len() < bytes.len() {
+                        prefetched = used + self.prefetch(&bytes[used..]);
+                    }
+                    if let Err(reason) = self.on_frame(conn, frame) {
+                        self.ctx.scheduler.charge(conn, cost::REQUEST);
+                        self.ctx.scheduler.wait(conn, reason);
+                        break;
+                    }
+                    self.ctx.scheduler.charge(conn, cost::REQUEST + frame.len() as u64);
+                    used += 4 + frame.len();
+                    (conn.rated, conn.next_price) = (false, 0);
+                    conn.figures.received += 1;
+                }
+                InputFrame::Partial if bytes.len() - used > STAGED_BYTES_MIN => {
+                    self.writes.large.pace_frame(&mut self.ctx, conn, &bytes[used..]);
+                    break;
+                }
+                InputFrame::Partial => break,
+                InputFrame::FourLetter(command, argument) => {
+                    conn.phase = ConnPhase::FourLetter;
+                    conn.figures.received += 1;
+                    used += 4;
+                    self.ctx.actions.push(ShardAction::FourLetter(conn.id, command, argument.into()));
+                }
+                InputFrame::TooLong { len, xid } => self.ctx.reject_oversized_frame(conn, len, xid),
+            }
+        }
+        self.ctx.metrics.on_received(conn.figures.received - before, used);
+        if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) { bytes.len() } else { used }
+    }
+
+    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
+    fn prefetch(&self, bytes: &[u8]) -> usize {
+        let Some(mut prefetch) = self.ctx.state.prefetch() else { return bytes.len() };
+        let mut frames = jute::JuteReader::new(bytes);
+        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
+        for (_, op, body) in requests {
+            if !is_sequenced(op) {
+                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
+            } else if self.writes.has_lookups() {
+                prefetch.add_write(op, body);
+            }
+        }
+        bytes.len() - frames.rest().len()
+    }
+
+    /// Executes one request. On `Err` the request has had no effect and is retried later.
+    fn on_frame(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
+        if conn.phase == ConnPhase::Handshake {
+            return self.handshakes.on_connect_request(&mut self.ctx, conn, frame);
+        }
+        self.ctx.sessions.touch(conn, self.ctx.now_ms);
+        if !self.rates.is_empty() && !conn.rated {
+            self.rates.take(&conn.ids, frame, self.ctx.now_ms).map_err(|(until_ms, rate)| {
+                self.ctx
+                    .metrics
+                    .on_limit(ClientLimit::Rate, conn.peer, || format!("throttling connection: rate limit of {} exceeded", rate.whose));
+                WaitReason::Until(until_ms)
+            })?;
+            conn.rated = true;
+        }
+        let Some((xid, op, body)) = split_header(frame) else {
+            self.ctx.close(conn);
+            return Ok(());
+        };
+        match op {
+            opcode::AUTH | opcode::SASL => self.authenticator.on_credentials(&mut self.ctx, conn, frame)?,
+            _ if !self.ctx.config.auth.schemes.satisfies_required(&conn.ids) => self.ctx.reject_unauthenticated(conn, xid),
+            opcode::MULTI | opcode::MULTI_READ if frame.len() > self.ctx.config.bounds.frame_bytes_max => {
+                self.ctx.reject_oversized_multi(conn, frame)?
+            }
+            _ if !is_sequenced(op) => self.on_read(conn, op, frame)?,
+            opcode::CLOSE_SESSION if conn.is_read_only() => {
+                response::reply(&mut conn.output, xid, self.ctx.applied, Code::OK);
+                self.ctx.close(conn);
+            }
+            _ if conn.is_read_only() => response::reply(&mut conn.output, xid, self.ctx.applied, Code::NOT_READ_ONLY),
+            extension::opcode::REPLACE if !self.writes.restore_enabled => {
+                if !conn.pending.is_empty() {
+                    return Err(WaitReason::Iteration);
+                }
+                self.ctx.audit.on_denied(conn, "restore");
+                response::reply(&mut conn.output, xid, self.ctx.applied, Code::NO_AUTH);
+            }
+            _ => match self.writes.on_write(&mut self.ctx, conn, xid, op, body, frame)? {
+                WriteOutcome::Handled => {}
+                WriteOutcome::Malformed => self.serve_or_hold(conn, frame),
+            },
+        }
+        Ok(())
+    }
+}
+
+impl ShardContext {
+    pub(super) fn buffer_input(&mut self, conn: &mut ClientConn, bytes: &[u8]) {
+        let before = conn.input.len();
+        conn.input.add(bytes);
+        if conn.input.len() / LARGE_REQUEST_STEP_BYTES > before / LARGE_REQUEST_STEP_BYTES {
+            self.submits.push(ToSequencer::LargeRequest);
         }
     }
 
@@ -103,67 +206,6 @@ impl Shard {
         } else {
             self.close(conn);
         }
-    }
-
-    /// Executes the complete frames at the start of `bytes`. Returns the number of bytes consumed.
-    fn execute(&mut self, conn: &mut ClientConn, bytes: &[u8]) -> usize {
-        let (mut used, mut prefetched, before) = (0, 0, conn.figures.received);
-        self.actions.attach_output(conn);
-        if !self.try_catch_up(conn) {
-            return 0;
-        }
-        while self.may_execute(conn) {
-            match conn.frame(&bytes[used..], &self.config.bounds, self.config.word_argument) {
-                InputFrame::Whole(frame) => {
-                    if used >= prefetched && used + 4 + frame.len() < bytes.len() {
-                        prefetched = used + self.prefetch(&bytes[used..]);
-                    }
-                    if let Err(reason) = self.on_frame(conn, frame) {
-                        self.scheduler.charge(conn, cost::REQUEST);
-                        self.scheduler.wait(conn, reason);
-                        break;
-                    }
-                    self.scheduler.charge(conn, cost::REQUEST + frame.len() as u64);
-                    used += 4 + frame.len();
-                    (conn.rated, conn.next_price) = (false, 0);
-                    conn.figures.received += 1;
-                }
-                InputFrame::Partial if bytes.len() - used > STAGED_BYTES_MIN => {
-                    self.pace_large_frame(conn, &bytes[used..]);
-                    break;
-                }
-                InputFrame::Partial => break,
-                InputFrame::FourLetter(command, argument) => {
-                    conn.phase = ConnPhase::FourLetter;
-                    conn.figures.received += 1;
-                    used += 4;
-                    self.actions.push(ShardAction::FourLetter(conn.id, command, argument.into()));
-                }
-                InputFrame::TooLong { len, xid } => self.reject_oversized_frame(conn, len, xid),
-            }
-        }
-        self.metrics.on_received(conn.figures.received - before, used);
-        if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) { bytes.len() } else { used }
-    }
-
-    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
-    fn prefetch(&self, bytes: &[u8]) -> usize {
-        let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
-        let mut frames = jute::JuteReader::new(bytes);
-        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
-        for (_, op, body) in requests {
-            if !is_sequenced(op) {
-                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
-            } else if self.looks_up_writes() {
-                prefetch.add_write(op, body);
-            }
-        }
-        bytes.len() - frames.rest().len()
-    }
-
-    /// Only the leader validates writes, so another server's lookups would be wasted.
-    fn looks_up_writes(&self) -> bool {
-        self.write_lookups_enabled && self.is_on_leader
     }
 
     pub(super) fn may_execute(&mut self, conn: &mut ClientConn) -> bool {
@@ -219,115 +261,5 @@ impl Shard {
         self.metrics.on_limit(ClientLimit::Frame, conn.peer, || format!("multi rejected: {len} bytes exceed jute.maxbuffer ({limit})"));
         self.metrics.on_response(conn, xid, op, zxid, self.now_us);
         Ok(())
-    }
-
-    /// Executes one request. On `Err` the request has had no effect and is retried later.
-    fn on_frame(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
-        if conn.phase == ConnPhase::Handshake {
-            return self.on_connect_request(conn, frame);
-        }
-        self.sessions.touch(conn, self.now_ms);
-        if !self.rates.is_empty() && !conn.rated {
-            self.rates.take(&conn.ids, frame, self.now_ms).map_err(|(until_ms, rate)| {
-                self.metrics
-                    .on_limit(ClientLimit::Rate, conn.peer, || format!("throttling connection: rate limit of {} exceeded", rate.whose));
-                WaitReason::Until(until_ms)
-            })?;
-            conn.rated = true;
-        }
-        let Some((xid, op, body)) = split_header(frame) else {
-            self.close(conn);
-            return Ok(());
-        };
-        match op {
-            opcode::AUTH | opcode::SASL => self.on_credentials(conn, frame)?,
-            _ if !self.config.auth.schemes.satisfies_required(&conn.ids) => self.reject_unauthenticated(conn, xid),
-            opcode::MULTI | opcode::MULTI_READ if frame.len() > self.config.bounds.frame_bytes_max => {
-                self.reject_oversized_multi(conn, frame)?
-            }
-            _ if !is_sequenced(op) => self.on_read(conn, op, frame)?,
-            opcode::CLOSE_SESSION if conn.is_read_only() => {
-                response::reply(&mut conn.output, xid, self.applied, Code::OK);
-                self.close(conn);
-            }
-            _ if conn.is_read_only() => response::reply(&mut conn.output, xid, self.applied, Code::NOT_READ_ONLY),
-            extension::opcode::REPLACE if !self.restore_enabled => {
-                if !conn.pending.is_empty() {
-                    return Err(WaitReason::Iteration);
-                }
-                self.audit.on_denied(conn, "restore");
-                response::reply(&mut conn.output, xid, self.applied, Code::NO_AUTH);
-            }
-            _ => self.on_write(conn, xid, op, body, frame)?,
-        }
-        Ok(())
-    }
-
-    /// Submits a write. A malformed one gets a local error response, in request order.
-    fn on_write(&mut self, conn: &mut ClientConn, xid: i32, op: i32, body: &[u8], frame: &[u8]) -> Result<(), WaitReason> {
-        // closeSession waits for pending requests that may upgrade a local session, and for long reads, whose responses would be lost. A
-        // read's work is at most 16 times its response size.
-        if op == opcode::CLOSE_SESSION
-            && (self.config.local_sessions && !conn.pending.is_empty() || conn.held_reply_bytes() as u64 * 16 > self.config.read_work_max)
-        {
-            return Err(WaitReason::Iteration);
-        }
-        if body.len() > STAGED_BYTES_MIN {
-            if !self.admit_large_write(conn, xid, op, body)? {
-                return Ok(());
-            }
-            self.stage_large_write(conn, body)?;
-        }
-        // Check the cost from the previous attempt first, to avoid decoding a waiting request repeatedly.
-        if !self.scheduler.may_decode(frame) || !self.scheduler.may_submit(conn, conn.next_price.max(body.len() as u64), self.now_us) {
-            return Err(WaitReason::Iteration);
-        }
-        self.scheduler.charge(conn, body.len() as u64 * cost::BYTE_DECODED);
-        let Ok(request) = Request::decode_within(op, body, self.keeper.rules.multi_ops_max) else {
-            self.submits.unstage(conn.id);
-            self.serve_or_hold(conn, frame);
-            return Ok(());
-        };
-        // An ACL with the `auth` scheme expands to all of the connection's identities.
-        let cost = cost::of_write(&self.state, conn.session, &request, body.len() + conn.ids.encoded().len());
-        let cost = (cost + conn.told as u64 * cost::EVENT).min(WRITE_WORK_MAX);
-        if !self.scheduler.try_spend(conn, cost, self.now_us) {
-            conn.next_price = cost;
-            return Err(WaitReason::Iteration);
-        }
-        if cost >= BULK_WORK_MIN && self.keeper.rules.removed_weight_max > REMOVE_NODES_MAX {
-            self.submits.push(ToSequencer::LargeRequest);
-        }
-        let mut echo = Vec::new();
-        if let Request::Sync { path } = &request {
-            jute::write_string(&mut echo, path);
-        }
-        if self.looks_up_writes() {
-            self.submits.attach_lookups(&self.state, &request);
-        }
-        self.submit(conn, xid, op, body, &echo, cost);
-        self.metrics.sample(conn, &conn.ids, frame, 0, cost, self.now_us);
-        Ok(())
-    }
-
-    /// Copies the next part of a large write, which takes the rest of this round.
-    #[cold]
-    fn stage_large_write(&mut self, conn: &mut ClientConn, body: &[u8]) -> Result<(), WaitReason> {
-        if !self.scheduler.is_round_spent() && self.submits.stage(conn, body) {
-            self.scheduler.charge(conn, TURN_WORK_MAX);
-        }
-        if self.submits.has_staged(conn, body) { Ok(()) } else { Err(WaitReason::Iteration) }
-    }
-
-    /// Sends a request to the sequencer and queues it on the connection. Its response will contain `echo`.
-    pub(super) fn submit(&mut self, conn: &mut ClientConn, xid: i32, opcode: i32, body: &[u8], echo: &[u8], cost: u64) {
-        let (sequence, ids_bytes) = self.submits.push_request(conn, opcode, body);
-        if self.audit.is_enabled() {
-            self.audit.on_submitted(conn, sequence, opcode, body, self.now_ms);
-        }
-        conn.write_bytes_max = if conn.ordered_work == 0 { body.len() } else { conn.write_bytes_max.max(body.len()) };
-        let price = cost + ids_bytes as u64 * cost::IDENTITIES_BYTE;
-        let changes_before = self.scheduler.on_submitted(conn, price);
-        conn.submitted(SubmittedRequest { sequence, xid, opcode, at_us: self.now_us, echo_bytes: echo.len(), price, changes_before }, echo);
     }
 }

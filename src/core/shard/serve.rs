@@ -5,14 +5,15 @@ use super::Shard;
 use super::audit::DeniedReads;
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, ConnPhase, split_header};
+use super::context::ShardContext;
+use super::feeds::has_feed_position;
 use super::long_reads::{LongRead, LongReply};
-use super::reads::{AfterRead, ReadContext, WatchLimit};
+use super::reads::{AfterRead, WatchLimit};
 use super::replay::ReplayPhase;
 use super::scheduler::WaitReason;
 use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
-use crate::keeper::KeeperProfile;
 use falconer_wire::code::Code;
 use falconer_wire::feed::{self, FeedSelection};
 use falconer_wire::limits::TURN_WORK_MAX;
@@ -28,17 +29,19 @@ const SET_WATCHES_CHUNK_BYTES: usize = 128 << 10;
 impl Shard {
     pub(super) fn on_read(&mut self, conn: &mut ClientConn, op: i32, frame: &[u8]) -> Result<(), WaitReason> {
         match op {
-            opcode::SET_WATCHES2 if self.replays_watches() => {
-                self.replay_first(conn, frame)?;
+            opcode::SET_WATCHES2 if self.readers.replays.is_enabled => {
+                self.readers.replay_first(&mut self.ctx, self.delivery.watches_mut(), conn, frame)?;
                 self.admit_read(conn, op, frame).inspect(|()| conn.replay = ReplayPhase::NotStarted)
             }
-            opcode::ADD_WATCH if self.replays_watches() => self.admit_read(conn, op, frame).inspect(|()| self.replays.add_watcher(conn.id)),
+            opcode::ADD_WATCH if self.readers.replays.is_enabled => {
+                self.admit_read(conn, op, frame).inspect(|()| self.readers.replays.add_watcher(conn.id))
+            }
             _ => self.admit_read(conn, op, frame),
         }
     }
 
     fn admit_read(&mut self, conn: &mut ClientConn, op: i32, frame: &[u8]) -> Result<(), WaitReason> {
-        if !self.may_serve(conn, frame) {
+        if !self.ctx.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
         if frame.len() > SET_WATCHES_CHUNK_BYTES && matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2) {
@@ -46,27 +49,15 @@ impl Shard {
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged write. Reads received in one loop
         // iteration share a barrier, because the pipeline sees it only after all of them have arrived.
-        let feed_waits = FeedSelection::has_opcode(op) && self.prepare_feed(conn) && !self.has_feed_position(frame);
-        let needs_barrier = self.config.linearizable_reads && op != opcode::PING || feed_waits;
-        if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.iteration {
-            conn.barrier_turn = self.iteration;
-            self.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
+        let feed_waits =
+            FeedSelection::has_opcode(op) && self.readers.prepare_feed(&mut self.ctx, conn) && !has_feed_position(&self.ctx, frame);
+        let needs_barrier = self.ctx.config.linearizable_reads && op != opcode::PING || feed_waits;
+        if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.ctx.iteration {
+            conn.barrier_turn = self.ctx.iteration;
+            self.ctx.submit(conn, 0, BARRIER, &[], &[], cost::REQUEST);
         }
         self.serve_or_hold(conn, frame);
         Ok(())
-    }
-
-    /// Returns whether there is time to serve a local request now, and memory for its response.
-    pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
-        let (queued, limit) = (self.conns.queued_bytes_with(conn), self.config.bounds.queued_bytes_max as u64);
-        if !self.scheduler.is_round_spent() && queued < limit {
-            return true;
-        }
-        if !self.scheduler.may_decode(frame) {
-            return false;
-        }
-        let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
-        self.scheduler.has_time(conn, cost) && cost::may_take(queued, limit, conn.queued() as u64, cost)
     }
 
     /// Processes a long setWatches over several loop iterations. A concurrent change is detected either by a watch that is already set, or
@@ -76,8 +67,8 @@ impl Shard {
         if !conn.pending.is_empty() {
             return Err(WaitReason::Iteration);
         }
-        let (ids, mut denied) = (conn.ids.clone(), DeniedReads::new(self.audit.is_enabled()));
-        let mut reads = self.read_context(conn, &ids);
+        let (ids, mut denied) = (conn.ids.clone(), DeniedReads::new(self.ctx.audit.is_enabled()));
+        let mut reads = self.ctx.read_context(self.delivery.watches_mut(), conn, &ids);
         let begin = || match &Request::decode(op, body) {
             Ok(request @ (Request::SetWatches(set) | Request::SetWatches2(set))) if reads.too_many_watches(request).is_none() => {
                 Some(set.cursor())
@@ -95,72 +86,101 @@ impl Shard {
             reads.restore_watch(list, &path, cursor.relative_zxid, &mut conn.output, &mut denied);
         }
         let work = reads.work(0);
-        self.audit.on_denied_reads(conn, denied);
-        self.scheduler.charge(conn, work);
+        self.ctx.audit.on_denied_reads(conn, denied);
+        self.ctx.scheduler.charge(conn, work);
         if work >= TURN_WORK_MAX {
             conn.watches_set = Some(cursor);
             return Err(WaitReason::Iteration);
         }
-        response::reply(&mut conn.output, xid, self.state.applied(), Code::OK);
-        self.hold_back_zxid(conn, op, body);
-        self.record_read(conn, frame, &ids, self.now_us, 0, cursor.paths as u64 * cost::WATCH);
+        response::reply(&mut conn.output, xid, self.ctx.state.applied(), Code::OK);
+        self.readers.replays.hold_back_zxid(conn, op, body);
+        self.ctx.record_read(conn, frame, &ids, self.ctx.now_us, 0, cursor.paths as u64 * cost::WATCH);
         Ok(())
-    }
-
-    #[inline]
-    pub(super) fn read_context<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
-        self.read_context_and_profile(conn, ids).0
-    }
-
-    #[inline]
-    fn read_context_and_profile<'a>(&'a mut self, conn: &ClientConn, ids: &'a Identities) -> (ReadContext<'a>, &'a KeeperProfile) {
-        let context = ReadContext::new(&self.config, &self.state, self.delivery.watches_mut(), &mut self.children_cache, ids);
-        let (work_max, of_keeper) = (self.config.read_work_max, conn.of_keeper);
-        (ReadContext { conn: conn.id, session: conn.session, work_max, of_keeper, ..context }, &self.keeper)
     }
 
     /// Serves the request at once if nothing is pending on the connection; otherwise queues it.
     pub(super) fn serve_or_hold(&mut self, conn: &mut ClientConn, frame: &[u8]) {
         if conn.pending.is_empty() || falconer_wire::mutant!(ReadsOvertakeWrites) {
             let ids = conn.ids.clone();
-            self.serve_read(conn, frame, &ids, self.now_us);
+            self.serve_read(conn, frame, &ids, self.ctx.now_us);
         } else {
             // The connection's pending writes may enlarge the response.
-            let reply_bytes = cost::held_reply_bytes(&self.state, conn.session, frame, conn.write_bytes_max);
-            conn.hold(frame, reply_bytes + conn.ids.encoded().len(), self.now_us);
+            let reply_bytes = cost::held_reply_bytes(&self.ctx.state, conn.session, frame, conn.write_bytes_max);
+            conn.hold(frame, reply_bytes + conn.ids.encoded().len(), self.ctx.now_us);
         }
     }
 
     fn serve_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Rc<Identities>, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("a held frame has its header") };
         if (feed::opcode::FEED..=feed::opcode::FEED_SELECT).contains(&op) {
-            return self.serve_feed_request(conn, frame, ids, at_us);
+            return self.readers.serve_feed_request(&mut self.ctx, self.delivery.watches_mut(), conn, frame, ids, at_us);
         }
-        let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.audit.is_enabled()));
-        let (mut reads, keeper) = self.read_context_and_profile(conn, ids);
+        let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.ctx.audit.is_enabled()));
+        let (mut reads, keeper) = self.ctx.read_context_and_profile(self.delivery.watches_mut(), conn, ids);
         let after = reads.serve(keeper, xid, op, body, &mut conn.output, &mut denied);
         let reply_bytes = conn.output.len() - before;
         let work = reads.work(reply_bytes);
         conn.of_keeper = reads.of_keeper;
-        self.hold_back_zxid(conn, op, body);
+        self.readers.replays.hold_back_zxid(conn, op, body);
         if after != AfterRead::TooLong {
-            self.scheduler.charge(conn, work);
-            self.audit.on_denied_reads(conn, denied);
-            self.record_read(conn, frame, ids, at_us, reply_bytes, work);
+            self.ctx.scheduler.charge(conn, work);
+            self.ctx.audit.on_denied_reads(conn, denied);
+            self.ctx.record_read(conn, frame, ids, at_us, reply_bytes, work);
         }
         match after {
             AfterRead::Open => {}
             AfterRead::TooLong => {
-                self.scheduler.charge(conn, self.config.read_work_max);
-                self.long_reads.push(conn, frame, ids.clone(), at_us, self.state.clone());
+                self.ctx.scheduler.charge(conn, self.ctx.config.read_work_max);
+                self.ctx.long_reads.push(conn, frame, ids.clone(), at_us, self.ctx.state.clone());
             }
-            AfterRead::Close => self.close(conn),
+            AfterRead::Close => self.ctx.close(conn),
             AfterRead::TooManyWatches(WatchLimit { most, what }) => {
-                self.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("watch rejected: limit of {most} {what} reached"));
+                self.ctx.metrics.on_limit(ClientLimit::Watches, conn.peer, || format!("watch rejected: limit of {most} {what} reached"));
             }
         }
     }
 
+    /// Serves held requests up to the next submitted one. They must run now so that they do not observe that write. If no write follows,
+    /// they can wait until the client has read its output.
+    pub(super) fn serve_held(&mut self, conn: &mut ClientConn) {
+        if conn.ordered_work > 0 && conn.is_held_next() {
+            self.delivery.catch_up_urgently(&mut self.ctx, conn);
+        } else if !self.delivery.try_catch_up(&mut self.ctx, conn) {
+            return;
+        }
+        let limit = self.ctx.config.bounds.output_bytes_max;
+        loop {
+            if (conn.unsent() >= limit || conn.backlog.has_placeholder()) && conn.ordered_work == 0 {
+                return;
+            }
+            if self.ctx.close_if_output_exceeded(conn) {
+                return;
+            }
+            let Some((frame, ids, at_us)) = conn.next_held() else { return };
+            self.serve_read(conn, &frame, &ids, at_us);
+        }
+    }
+
+    /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Shard::long_reply`].
+    pub fn next_long_read(&mut self) -> Option<LongRead> {
+        let has_memory = self.ctx.conns.usage().queued_bytes < self.ctx.config.bounds.queued_bytes_max as u64;
+        if has_memory { self.ctx.long_reads.start_next(&self.ctx.config, &self.ctx.keeper, &self.ctx.conns) } else { None }
+    }
+
+    pub fn long_reply(&mut self, reply: LongReply) {
+        let request = self.ctx.long_reads.finish();
+        self.with_conn(request.conn, |shard, conn| {
+            shard.ctx.audit.on_denied_reads(conn, reply.denied);
+            if conn.phase != ConnPhase::Closing && !shard.ctx.close_if_output_exceeded(conn) {
+                shard.ctx.record_read(conn, &request.frame, &request.ids, request.at_us, reply.bytes.len(), reply.work);
+                conn.backlog.fill(reply.bytes);
+                shard.run(conn);
+            }
+        });
+    }
+}
+
+impl ShardContext {
     #[inline]
     fn record_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Identities, at_us: u64, reply_bytes: usize, work: u64) {
         let Some((xid, op, _)) = split_header(frame) else { unreachable!("header was already parsed") };
@@ -177,44 +197,5 @@ impl Shard {
             self.close_at_limit(conn, ClientLimit::Queued, format_args!("{bytes} bytes unread, with more reads pending between writes"));
         }
         is_exceeded
-    }
-
-    /// Serves held requests up to the next submitted one. They must run now so that they do not observe that write. If no write follows,
-    /// they can wait until the client has read its output.
-    pub(super) fn serve_held(&mut self, conn: &mut ClientConn) {
-        if conn.ordered_work > 0 && conn.is_held_next() {
-            self.catch_up_urgently(conn);
-        } else if !self.try_catch_up(conn) {
-            return;
-        }
-        let limit = self.config.bounds.output_bytes_max;
-        loop {
-            if (conn.unsent() >= limit || conn.backlog.has_placeholder()) && conn.ordered_work == 0 {
-                return;
-            }
-            if self.close_if_output_exceeded(conn) {
-                return;
-            }
-            let Some((frame, ids, at_us)) = conn.next_held() else { return };
-            self.serve_read(conn, &frame, &ids, at_us);
-        }
-    }
-
-    /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Shard::long_reply`].
-    pub fn next_long_read(&mut self) -> Option<LongRead> {
-        let has_memory = self.conns.usage().queued_bytes < self.config.bounds.queued_bytes_max as u64;
-        if has_memory { self.long_reads.start_next(&self.config, &self.keeper, &self.conns) } else { None }
-    }
-
-    pub fn long_reply(&mut self, reply: LongReply) {
-        let request = self.long_reads.finish();
-        self.with_conn(request.conn, |shard, conn| {
-            shard.audit.on_denied_reads(conn, reply.denied);
-            if conn.phase != ConnPhase::Closing && !shard.close_if_output_exceeded(conn) {
-                shard.record_read(conn, &request.frame, &request.ids, request.at_us, reply.bytes.len(), reply.work);
-                conn.backlog.fill(reply.bytes);
-                shard.run(conn);
-            }
-        });
     }
 }

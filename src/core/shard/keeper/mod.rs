@@ -37,7 +37,7 @@ impl Shard {
     /// Sets what this shard announces to Keeper's clients. The sequencer must have the same rules.
     #[doc(hidden)]
     pub fn set_keeper_profile(&mut self, profile: KeeperProfile) {
-        self.keeper = Arc::new(profile);
+        self.ctx.keeper = Arc::new(profile);
     }
 
     /// Decodes the next part of the connection's input, if it needs more. Returns whether it did.
@@ -45,25 +45,25 @@ impl Shard {
         let Some(bytes) = conn.keeper.as_ref().and_then(|stream| stream.framing.next_step_bytes(stream.undecoded.waiting())) else {
             return false;
         };
-        let next_frame = conn.frame(conn.input.waiting(), &self.config.bounds, self.config.word_argument);
-        if next_frame != InputFrame::Partial || !self.may_execute(conn) {
+        let next_frame = conn.frame(conn.input.waiting(), &self.ctx.config.bounds, self.ctx.config.word_argument);
+        if next_frame != InputFrame::Partial || !self.ctx.may_execute(conn) {
             return false;
         }
         let work = cost::REQUEST + bytes as u64 * cost::BYTE_DECODED;
-        if !self.scheduler.has_time(conn, work) {
-            self.scheduler.wait(conn, WaitReason::Iteration);
+        if !self.ctx.scheduler.has_time(conn, work) {
+            self.ctx.scheduler.wait(conn, WaitReason::Iteration);
             return false;
         }
-        self.scheduler.charge(conn, work);
+        self.ctx.scheduler.charge(conn, work);
         let KeeperStream { framing, undecoded } = conn.keeper.as_deref_mut().expect("checked above");
         let mut frames = Vec::with_capacity(bytes);
         match framing.decode(undecoded.waiting(), &mut frames) {
             Ok(used) => {
                 undecoded.advance(used);
-                self.buffer_input(conn, &frames);
+                self.ctx.buffer_input(conn, &frames);
                 self.enforce_unparsed_limit(conn);
             }
-            Err(error) => self.close_at_limit(conn, ClientLimit::Framing, error),
+            Err(error) => self.ctx.close_at_limit(conn, ClientLimit::Framing, error),
         }
         true
     }
@@ -88,7 +88,7 @@ mod tests {
         bytes.drain(..).for_each(|byte| shard.receive(id, &[byte]));
         plain.chunks(1 << 20).for_each(|part| blocks::compress(part, &mut bytes));
         shard.receive(id, &bytes);
-        assert!(shard.conns.get(id).unwrap().unparsed() < 2 << 20, "one loop iteration opens one large block");
+        assert!(shard.ctx.conns.get(id).unwrap().unparsed() < 2 << 20, "one loop iteration opens one large block");
         for now_us in 0..100 {
             shard.begin_iteration(now_us);
             shard.resume();
@@ -101,7 +101,7 @@ mod tests {
     fn compressed_requests_stay_compressed_under_backpressure() {
         let (shard, id) =
             flood(ShardLimits { output_bytes_max: 1000, ..ShardLimits::default() }, &[0, 0, 0, 8, 0, 0, 0, 1, 0, 0, 0, 11].repeat(700_000));
-        let conn = shard.conns.get(id).unwrap();
+        let conn = shard.ctx.conns.get(id).unwrap();
         assert!(conn.paused && conn.unsent() >= 1000 && conn.unparsed() < 2 << 20);
     }
 

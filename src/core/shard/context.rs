@@ -1,0 +1,176 @@
+//! The state that all handlers of a shard borrow: the view of the tree, the clock, the connections, and the queues for output.
+
+use super::actions::ActionQueue;
+use super::audit::ShardAuditLog;
+use super::budgets::ShardBudgets;
+use super::client_limit::ClientLimit;
+use super::conn::{ClientConn, ConnPhase, SubmittedRequest};
+use super::connection_table::ConnectionTable;
+use super::long_reads::LongReads;
+use super::metrics::ShardMetrics;
+use super::reads::{ChildListCache, ReadContext};
+use super::scheduler::Scheduler;
+use super::session_table::SessionTable;
+use super::submits::SubmitQueue;
+use super::{ShardAction, ShardConfig, SharedBudgets};
+use crate::acl::identities::Identities;
+use crate::conn_id::ConnId;
+use crate::cost;
+use crate::feed::ChangeHistory;
+use crate::handoff::message::ToSequencer;
+use crate::keeper::KeeperProfile;
+use crate::tree::TreeView;
+use crate::watch::Watches;
+use falconer_wire::zxid::Zxid;
+use std::fmt::Display;
+use std::sync::Arc;
+
+pub(super) struct ShardContext {
+    pub config: Arc<ShardConfig>,
+    pub keeper: Arc<KeeperProfile>,
+    /// The number and the start time of the current loop iteration.
+    pub iteration: u64,
+    pub now_us: u64,
+    pub now_ms: u64,
+    /// The server accepts sessions that can write.
+    pub open: bool,
+    pub quorum_lost: bool,
+
+    // The data.
+    /// The tree as of the last batch, or of a point within the batch being applied.
+    pub state: Arc<TreeView>,
+    /// The last transaction applied.
+    pub applied: Zxid,
+    pub history: ChangeHistory,
+    pub children_cache: ChildListCache,
+
+    // The clients.
+    pub conns: ConnectionTable,
+    pub sessions: SessionTable,
+    pub scheduler: Scheduler,
+    pub budgets: ShardBudgets,
+    /// Outstanding requests on the other shards, as last reported.
+    pub outstanding_elsewhere: u64,
+
+    // Output.
+    pub submits: SubmitQueue,
+    pub actions: ActionQueue,
+    pub long_reads: LongReads,
+    pub metrics: ShardMetrics,
+    pub audit: ShardAuditLog,
+}
+
+impl ShardContext {
+    pub(super) fn new(config: ShardConfig, state: Arc<TreeView>, budgets: Arc<SharedBudgets>) -> ShardContext {
+        ShardContext {
+            keeper: Arc::default(),
+            iteration: 0,
+            now_us: 0,
+            now_ms: 0,
+            // In an ensemble, the sequencer reports when there is a leader.
+            open: config.alone,
+            quorum_lost: false,
+            applied: state.applied(),
+            state,
+            history: ChangeHistory::default(),
+            children_cache: ChildListCache::default(),
+            conns: ConnectionTable::default(),
+            sessions: SessionTable::new(budgets.clone()),
+            scheduler: Scheduler::new(config.credit_pool.clone()),
+            budgets: ShardBudgets::new(budgets, &config.bounds),
+            outstanding_elsewhere: 0,
+            submits: SubmitQueue::default(),
+            actions: ActionQueue::default(),
+            long_reads: LongReads::default(),
+            metrics: ShardMetrics::default(),
+            audit: ShardAuditLog::new(config.audit.clone()),
+            config: Arc::new(config),
+        }
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.open && !self.quorum_lost
+    }
+
+    /// Like [`Shard::with_conn`](super::Shard::with_conn), for an `f` that does not close the connection.
+    pub(super) fn send_to(&mut self, id: ConnId, f: impl FnOnce(&mut ShardContext, &mut ClientConn)) {
+        let Some(mut conn) = self.conns.check_out(id) else { return };
+        let phase = conn.phase;
+        f(self, &mut conn);
+        assert_eq!(conn.phase, phase, "the shard's components must learn of a new phase");
+        self.actions.queue_flush(&mut conn);
+        self.conns.check_in(conn);
+    }
+
+    /// Returns whether there is time to serve a local request now, and memory for its response.
+    pub(super) fn may_serve(&self, conn: &ClientConn, frame: &[u8]) -> bool {
+        let (queued, limit) = (self.conns.queued_bytes_with(conn), self.config.bounds.queued_bytes_max as u64);
+        if !self.scheduler.is_round_spent() && queued < limit {
+            return true;
+        }
+        if !self.scheduler.may_decode(frame) {
+            return false;
+        }
+        let cost = cost::held_reply_bytes(&self.state, conn.session, frame, 0) as u64;
+        self.scheduler.has_time(conn, cost) && cost::may_take(queued, limit, conn.queued() as u64, cost)
+    }
+
+    #[inline]
+    pub(super) fn read_context<'a>(&'a mut self, watches: &'a mut Watches, conn: &ClientConn, ids: &'a Identities) -> ReadContext<'a> {
+        self.read_context_and_profile(watches, conn, ids).0
+    }
+
+    #[inline]
+    pub(super) fn read_context_and_profile<'a>(
+        &'a mut self,
+        watches: &'a mut Watches,
+        conn: &ClientConn,
+        ids: &'a Identities,
+    ) -> (ReadContext<'a>, &'a KeeperProfile) {
+        let context = ReadContext::new(&self.config, &self.state, watches, &mut self.children_cache, ids);
+        let (work_max, of_keeper) = (self.config.read_work_max, conn.of_keeper);
+        (ReadContext { conn: conn.id, session: conn.session, work_max, of_keeper, ..context }, &self.keeper)
+    }
+
+    /// Sends a request to the sequencer and queues it on the connection. Its response will contain `echo`.
+    pub(super) fn submit(&mut self, conn: &mut ClientConn, xid: i32, opcode: i32, body: &[u8], echo: &[u8], cost: u64) {
+        let (sequence, ids_bytes) = self.submits.push_request(conn, opcode, body);
+        if self.audit.is_enabled() {
+            self.audit.on_submitted(conn, sequence, opcode, body, self.now_ms);
+        }
+        conn.write_bytes_max = if conn.ordered_work == 0 { body.len() } else { conn.write_bytes_max.max(body.len()) };
+        let price = cost + ids_bytes as u64 * cost::IDENTITIES_BYTE;
+        let changes_before = self.scheduler.on_submitted(conn, price);
+        conn.submitted(SubmittedRequest { sequence, xid, opcode, at_us: self.now_us, echo_bytes: echo.len(), price, changes_before }, echo);
+    }
+
+    /// Closes the connection. The components outside the context forget it when [`Shard::with_conn`](super::Shard::with_conn) returns.
+    pub(super) fn close(&mut self, conn: &mut ClientConn) {
+        if conn.phase != ConnPhase::Closing {
+            self.release_resources(conn);
+            conn.drop_requests();
+            self.actions.push(ShardAction::Close(conn.id));
+        }
+    }
+
+    /// Moves the connection to phase `Closing` and removes it from the context. Pending session activity is still reported.
+    pub(super) fn release_resources(&mut self, conn: &mut ClientConn) {
+        conn.phase = ConnPhase::Closing;
+        if conn.touched {
+            self.submits.push(ToSequencer::Touch { session: conn.session });
+        }
+        self.sessions.detach(conn);
+        self.submits.unstage(conn.id);
+        self.audit.on_conn_closed(conn.id);
+        self.scheduler.orphan_writes(conn, self.now_ms);
+        if conn.backlog.has_placeholder() {
+            self.long_reads.cancel(conn.id);
+        }
+    }
+
+    /// Closes a connection that has hit a limit, and counts and logs that.
+    pub(super) fn close_at_limit(&mut self, conn: &mut ClientConn, limit: ClientLimit, reason: impl Display) {
+        self.metrics.on_limit(limit, conn.peer, || format!("closing connection: {reason}"));
+        self.close(conn);
+    }
+}
