@@ -141,7 +141,7 @@ pub(crate) fn read_nodes(
             nodes.push(None);
             continue;
         }
-        let (mut entry, mut stored_owner) = (SubtreeEntry::at(path.into()), None);
+        let (mut entry, mut typed) = (SubtreeEntry::at(path.into()), None);
         for reply in own {
             match reply.checked(path)?.response()? {
                 Response::Acl(list, _) => {
@@ -153,10 +153,10 @@ pub(crate) fn read_nodes(
                     // ClickHouse Keeper reports the open ACL as an empty list.
                     entry.acl = (!list.is_open() && list.iter().next().is_some()).then(|| EncodedAcl::of(&list));
                 }
-                Response::Stat(stat) => stored_owner = Some(stat.ephemeral_owner),
+                Response::Stat(stat) => typed = Some(stat),
                 Response::Data(data, stat) => {
-                    let (data, owner) = (data.map(Into::into), NodeOwner::of(stored_owner.unwrap_or(stat.ephemeral_owner)));
-                    let (next_sequence, version, aversion) = (Some(sequence::counter(&stat)), stat.version, stat.aversion);
+                    let (data, owner) = (data.map(Into::into), NodeOwner::of(typed.unwrap_or(stat).ephemeral_owner));
+                    let (next_sequence, version, aversion) = (Some(sequence::counter(&typed.unwrap_or(stat))), stat.version, stat.aversion);
                     nodes.push(Some((SubtreeEntry { data, owner, next_sequence, version, aversion, ..entry }, stat)));
                     break;
                 }
@@ -200,7 +200,7 @@ pub(crate) fn write_subtree(
         return Err(CliError::Failed(format!("the input contains {} twice", twice[0].path)));
     }
     entries.iter_mut().for_each(|entry| entry.path = path::join(root, &entry.path));
-    let with_types = overwrite && reports_types(to)?;
+    let with_types = reports_types(to)?;
     let existing = stats(to, &entries.iter().map(|entry| to.full_path(&entry.path)).collect::<Vec<_>>(), with_types)?;
     let (mut plan, mut counter_gaps) = (ChangePlan::default(), Vec::new());
     for (entry, stat) in entries.into_iter().zip(existing) {

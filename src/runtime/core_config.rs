@@ -78,12 +78,16 @@ fn members_config(config: &Config, tree: &TreeView) -> MembersConfig {
     MembersConfig { configured, known, may_change: config.features.reconfig }
 }
 
-fn zab_config(config: &Config, members: &MembersConfig, seed: u64) -> ZabConfig {
+fn zab_config(config: &Config, members: &MembersConfig, is_keeper: bool, seed: u64) -> ZabConfig {
     let replication = &config.replication;
     let (ensemble, ensemble_since) = members.at_start(config.server.id);
     let may_be_stale = |list: &Members| members.may_change || list.servers().len() == 1;
     ZabConfig {
-        version: if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX { version::LARGE_TRANSACTIONS } else { version::NEWEST },
+        version: match () {
+            () if is_keeper => version::KEEPER_CVERSION,
+            () if config.client.frame_bytes_max > FRAME_BYTES_BASIC_MAX => version::LARGE_TRANSACTIONS,
+            () => version::NEWEST,
+        },
         ensemble_since,
         election_timeout_ms: replication.election_timeout_ms,
         heartbeat_ms: replication.heartbeat_ms,
@@ -112,7 +116,7 @@ pub(crate) fn sequencer_config(
         leaderless_ms: config.replication.leaderless_ms,
         tree_bytes_max: server.plan.tree_bytes as usize,
         waiting: server.plan.write_queues,
-        zab: zab_config(config, &members, seed),
+        zab: zab_config(config, &members, server.extra.keeper.enabled, seed),
         members,
         prepare: PrepareConfig {
             auth: auth_config(config),

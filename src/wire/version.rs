@@ -1,7 +1,7 @@
 //! The protocol version, a single number that covers peer messages and log contents.
 //!
-//! A release reads every version from [`OLDEST`] to [`NEWEST`], and [`LARGE_TRANSACTIONS`]. An ensemble writes a version that all its servers read, and never
-//! downgrades (`zab::upgrade`). To add a message, transaction or field, raise [`NEWEST`], add a constant here, and send or log the addition
+//! A release reads every version from [`OLDEST`] to [`NEWEST`], and those from [`LARGE_TRANSACTIONS`] on. An ensemble writes a version that
+//! all its servers read, and never downgrades (`zab::upgrade`). To add a message, transaction or field, raise [`NEWEST`], add a constant here, and send or log the addition
 //! only from that version on. Existing encodings never change.
 
 /// The oldest version that this release reads. A new data directory starts at this version.
@@ -23,8 +23,11 @@ pub const LINK_EXTENSIONS: u16 = 3;
 /// its `jute.maxbuffer` needs it, so other ensembles can still go back to release 0.1.0.
 pub const LARGE_TRANSACTIONS: u16 = 4;
 
-/// Advertised by releases that accept snapshot chunks before they request them. Like [`LINK_EXTENSIONS`] it concerns one link, so no
-/// ensemble adopts it. It includes all earlier versions.
+/// The version whose logs and snapshots may have ClickHouse Keeper's `cversion`. It includes all earlier versions. A leader moves to it only
+/// if it stands in for Keeper.
+#[doc(hidden)]
+pub const KEEPER_CVERSION: u16 = 5;
+/// Advertised by releases that accept snapshot chunks before they request them. Like [`LINK_EXTENSIONS`], this concerns one link.
 #[doc(hidden)]
 pub const SNAPSHOT_WINDOW: u16 = 5;
 /// Advertised by releases that read announcements of leader priorities.
@@ -33,5 +36,5 @@ pub const PRIORITIES: u16 = 5;
 
 /// Returns the newest version up to `version` that an ensemble can use.
 pub fn usable_up_to(version: u16) -> u16 {
-    if version >= LARGE_TRANSACTIONS { LARGE_TRANSACTIONS } else { version.min(NEWEST) }
+    if version >= LARGE_TRANSACTIONS { version.min(KEEPER_CVERSION) } else { version.min(NEWEST) }
 }

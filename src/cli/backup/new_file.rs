@@ -8,6 +8,7 @@ use crate::private_files::Unfinished;
 use falconer_core::log::snapshot::SnapshotFileEncoder;
 use falconer_core::zookeeper::ZkTreeRecords;
 use falconer_wire::batch::LogPosition;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
@@ -28,16 +29,16 @@ impl<'a> NewBackupFile<'a> {
     }
 
     /// Gives the file its name once it has been fsynced and verified.
-    pub(crate) fn write(mut self, records: &ZkTreeRecords<'_>) -> Result<(), CliError> {
-        self.encode(records).map_err(file_error(self.path))?;
+    pub(crate) fn write(mut self, records: &ZkTreeRecords<'_>, child_sets: &BTreeMap<Box<str>, u32>) -> Result<(), CliError> {
+        self.encode(records, child_sets).map_err(file_error(self.path))?;
         BaseSnapshot::open(self.unfinished.path())?.verify(|_| ())?;
         publish(self.unfinished, self.path, self.overwrite)
     }
 
-    fn encode(&mut self, records: &ZkTreeRecords<'_>) -> io::Result<()> {
+    fn encode(&mut self, records: &ZkTreeRecords<'_>, child_sets: &BTreeMap<Box<str>, u32>) -> io::Result<()> {
         let mut bytes = Vec::new();
         let mut encoder = SnapshotFileEncoder::new(0, LogPosition { zxid: records.zxid, chain: 0 }, &mut bytes);
-        records.write(|chunk| {
+        records.write_with(child_sets, |chunk| {
             encoder.chunk(chunk, &mut bytes);
             self.file.write_all(&bytes).map(|()| bytes.clear())
         })?;

@@ -134,7 +134,8 @@ fn must_change_above_chroot(to: &mut ClientConnection, past: &TreeView) -> Resul
 /// Returns the counter of an ancestor, or `None` if it is missing. A user needs no permission on the ancestors of a subtree, so one that
 /// cannot be read is taken to have `past_counter`.
 fn live_counter(to: &mut ClientConnection, full_path: &str, past_counter: u32) -> Result<Option<u32>, CliError> {
-    match stats(to, &[full_path.into()], false) {
+    let with_types = reports_types(to)?;
+    match stats(to, &[full_path.into()], with_types) {
         Err(error) if error.is(Code::NO_AUTH) => Ok(Some(past_counter)),
         stats => Ok(stats?[0].as_ref().map(counter)),
     }

@@ -28,9 +28,14 @@ struct CopiedNode {
     data: Option<Box<[u8]>>,
     acl: FileAcl,
     owner: NodeOwner,
+    /// The sequence counter, as far as the server reveals it.
+    counter: u32,
     /// The last pass that found the node.
     pass: u32,
 }
+
+/// By path, what Keeper's `cversion` adds to the one that follows from the counter.
+type ChildSets = std::collections::BTreeMap<Box<str>, u32>;
 
 /// What one pass found.
 #[derive(Default)]
@@ -128,7 +133,8 @@ impl ExactCopy {
                 list.extend(acl.list().iter().map(|acl| Acl { perms: acl.perms as i32, scheme: acl.scheme.into(), id: acl.id.into() }));
             }
             let acl = if list.is_empty() { FileAcl::OPEN } else { self.tree.intern(&list) };
-            let node = CopiedNode { stat, data: entry.data.map(Into::into), acl, owner: entry.owner, pass: self.pass };
+            let counter = entry.next_sequence.filter(|_| server.reads_types).unwrap_or_else(|| counter(&stat));
+            let node = CopiedNode { stat, data: entry.data.map(Into::into), acl, owner: entry.owner, counter, pass: self.pass };
             self.nodes.insert(entry.path.into(), node);
         }
         Ok(())
@@ -146,7 +152,7 @@ impl ExactCopy {
     }
 
     /// Adds the ancestors of a subtree, and returns the nodes as Falconer stores them.
-    pub(super) fn finish(mut self, server: &mut MirrorEndpoint) -> Result<ZkTree, CliError> {
+    pub(super) fn finish(mut self, server: &mut MirrorEndpoint) -> Result<(ZkTree, ChildSets), CliError> {
         if !self.nodes.contains_key(server.top.as_str()) {
             return Err(CliError::Failed(format!("{} does not exist, or is not a node that can be copied", server.name)));
         }
@@ -169,7 +175,7 @@ impl ExactCopy {
                 return Err(CliError::Failed(format!("{} was deleted during the copy", path[0])));
             }
         }
-        Ok(self.into_tree(is_converted, &counters))
+        Ok(self.into_tree(is_keeper || server.reads_types, is_converted, &counters))
     }
 
     /// Returns the true counters of the nodes whose `cversion` has wrapped.
@@ -180,7 +186,7 @@ impl ExactCopy {
         }
         let mut counters = HashMap::new();
         for (path, number) in highest {
-            let Some(visible) = self.nodes.get(path).map(|node| counter(&node.stat)) else { continue };
+            let Some(visible) = self.nodes.get(path).map(|node| node.counter) else { continue };
             let next = unwrapped_counter(visible, number, is_keeper);
             let next = u32::try_from(next).ok().filter(|next| *next < u32::MAX).ok_or_else(|| {
                 CliError::Failed(format!("{path} has had about {next} children, but a sequence counter ends at 2^32. Nothing was saved"))
@@ -194,12 +200,18 @@ impl ExactCopy {
     }
 
     /// Adds the system nodes that the copy lacks.
-    fn into_tree(self, is_converted: bool, counters: &HashMap<String, u32>) -> ZkTree {
+    fn into_tree(self, has_keepers_cversion: bool, is_converted: bool, counters: &HashMap<String, u32>) -> (ZkTree, ChildSets) {
+        let mut child_sets = ChildSets::new();
         let ExactCopy { nodes, mut tree, has_ephemerals, .. } = self;
-        for (path, CopiedNode { stat, data, acl, owner, .. }) in nodes {
+        for (path, CopiedNode { stat, data, acl, owner, counter, .. }) in nodes {
             let [czxid, mzxid, pzxid] = [stat.czxid, stat.mzxid, stat.pzxid].map(|zxid| zxid.max(0).into());
-            let creates = (counter(&stat) as i32).max(if is_converted { stat.cversion } else { 0 });
+            let creates = (counter as i32).max(if is_converted { stat.cversion } else { 0 });
             let creates = counters.get(&*path).map_or(creates, |counter| *counter as i32);
+            let sets = stat.cversion.wrapping_add(stat.num_children).wrapping_sub(creates.wrapping_mul(2));
+            // ZooKeeper's own system nodes have a `cversion` that follows from no counter.
+            if sets != 0 && creates != 0 && has_keepers_cversion {
+                child_sets.insert(path.clone(), sets as u32);
+            }
             let Stat { ctime: ctime_ms, mtime: mtime_ms, version, aversion, .. } = stat;
             let stat = ZkPersistedStat { czxid, mzxid, pzxid, ctime_ms, mtime_ms, version, aversion, creates, owner: owner.raw() };
             tree.insert(&path, FileNode { data, acl, stat });
@@ -211,7 +223,7 @@ impl ExactCopy {
         if has_ephemerals {
             tree.recount_quotas();
         }
-        tree
+        (tree, child_sets)
     }
 }
 
@@ -230,12 +242,12 @@ mod tests {
 
     /// Returns the counter of a Keeper's `/log`, whose only child has `name`.
     fn counter_of_log(cversion: i32, name: &str, has_quotas: bool) -> i32 {
-        let node = |stat| CopiedNode { stat, data: None, acl: FileAcl::OPEN, owner: NodeOwner::None, pass: 0 };
+        let node = |stat| CopiedNode { stat, data: None, acl: FileAcl::OPEN, owner: NodeOwner::None, counter: counter(&stat), pass: 0 };
         let mut copy = ExactCopy::default();
         copy.nodes.insert("/log".into(), node(Stat { cversion, num_children: 1, ..Stat::default() }));
         copy.nodes.insert(child("/log", name).into(), node(Stat::default()));
         let is_converted = copy.is_converted_keeper(has_quotas);
-        copy.into_tree(is_converted, &HashMap::new()).node("/log").unwrap().stat.creates
+        copy.into_tree(true, is_converted, &HashMap::new()).0.node("/log").unwrap().stat.creates
     }
 
     #[test]

@@ -50,9 +50,9 @@ pub(super) fn to_backup(arguments: &Mirror, path: &Path) -> Result<(), CliError>
     let copy = copy_until_quiet(arguments, &mut source, &mut report).and_then(|copy| copy.finish(&mut source));
     let last_seen = Zxid::from(source.connection.last_zxid());
     source.connection.close();
-    let tree = copy?;
+    let (tree, child_sets) = copy?;
     let zxid = tree.nodes().flat_map(|(_, node)| [node.stat.czxid, node.stat.mzxid, node.stat.pzxid]).fold(last_seen, Zxid::max);
-    file.write(&ZkTreeRecords { tree: &tree, zxid })?;
+    file.write(&ZkTreeRecords { tree: &tree, zxid }, &child_sets)?;
     report.print(MirrorState::Equal, &format!("equal: {} nodes as of zxid {zxid}, saved in {}", tree.nodes().len(), path.display()))
 }
 

@@ -182,8 +182,8 @@ impl<'a> MirrorTask<'a> {
     /// Node types are copied if the source reports them, and compared if both sides do.
     fn probe_types(&mut self) -> Result<(), CliError> {
         self.source.reads_types = reports_types(&self.source.connection)?;
-        self.target.reads_types = self.source.reads_types && reports_types(&self.target.connection)?;
-        self.ledger.ignores_types = !self.target.reads_types;
+        self.target.reads_types = reports_types(&self.target.connection)?;
+        self.ledger.ignores_types = !(self.source.reads_types && self.target.reads_types);
         if !self.source.reads_types {
             warn_about_types();
         }

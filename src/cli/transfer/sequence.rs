@@ -29,6 +29,8 @@ const SUFFIX_DIGITS: usize = 10;
 const STEP_BYTES: usize = 65;
 
 /// Returns the suffix of a node's next sequential child. `cversion` counts both creations and deletions of children.
+///
+/// Keeper's also counts the sets of their data, which makes the result too high. Falconer's typed `Stat` never does.
 pub(crate) fn counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children as u32) / 2
 }

@@ -44,9 +44,16 @@ impl Preparer {
         }
     }
 
-    fn check_stat<'r>(&self, context: &RequestContext<'r>, path: &str, version: i32, wanted: &Stat) -> Result<PlannedChange<'r>, Code> {
+    fn check_stat<'r>(&mut self, context: &RequestContext<'r>, path: &str, version: i32, wanted: &Stat) -> Result<PlannedChange<'r>, Code> {
         let node = self.existing(context, path, perm::READ)?;
-        let held = (version == -1 || version == node.version) && stat_matches(&node.stat(), wanted);
+        let mut stat = node.stat();
+        if wanted.cversion != -1 && context.state.counts_child_sets() {
+            let applied =
+                context.state.find(path).filter(|stored| stored.stat().czxid == stat.czxid).map_or(0, |stored| stored.child_sets());
+            let proposed = self.overlay.child_sets(path, node.czxid.max(context.state.applied().next()));
+            stat.cversion = stat.cversion.wrapping_add(applied.wrapping_add(proposed) as i32);
+        }
+        let held = (version == -1 || version == node.version) && stat_matches(&stat, wanted);
         if held { Ok(PlannedChange::Check) } else { Err(Code::BAD_VERSION) }
     }
 

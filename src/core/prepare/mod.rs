@@ -424,7 +424,7 @@ impl Preparer {
         self.grow(context, path, growth);
         (node.mzxid, node.mtime_ms, node.data_bytes) = (context.zxid, context.time_ms, data_bytes);
         let version = node.version;
-        self.overlay.set_keyed(key, context.zxid, Some(node));
+        self.overlay.set_data_keyed(key, context.zxid, node);
         Ok(PlannedChange::SetData { path: path.clone(), data, version })
     }
 

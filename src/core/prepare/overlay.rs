@@ -76,7 +76,7 @@ impl NodeView {
         }
     }
 
-    /// Returns the Stat that a client will see once all proposals are applied.
+    /// Returns the Stat that a client will see once all proposals are applied, with ZooKeeper's cversion.
     pub fn stat(&self) -> Stat {
         Stat {
             czxid: self.czxid.into(),
@@ -109,6 +109,7 @@ struct OverlayEntry {
     path: Range<usize>,
     /// Whether no later entry has the same path.
     is_newest: bool,
+    sets_data: bool,
     /// The distance to the previous entry for the same path, or 0 if there was none.
     before: u32,
     /// `None` if the node is deleted.
@@ -184,6 +185,9 @@ pub struct Overlay {
     removals: BulkRemovals,
     /// All paths in order. Built on the first subtree query and kept until the overlay is empty.
     sorted: Option<BTreeSet<Box<str>>>,
+    /// The zxids of the entries that set data, by the hash of the parent's path, and the number of the first entry that is not included. Built
+    /// on demand and kept until an entry is dropped.
+    sets_by_parent: Option<(IdMap<u64, Vec<Zxid>>, u64)>,
     /// While a multi is being prepared, the number of its first entry.
     multi_from: Option<u64>,
     pub(super) applied_changes: AppliedChanges,
@@ -230,11 +234,30 @@ impl Overlay {
     #[inline(always)]
     pub(super) fn set_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: Option<NodeView>) {
         let (before, end) = (self.index_next(key), self.steps.dropped_bytes + self.steps.paths.len());
-        let step = OverlayEntry { zxid, hash: key.hash, path: end - key.path.len()..end, is_newest: true, before, node };
+        let step = OverlayEntry { zxid, hash: key.hash, path: end - key.path.len()..end, is_newest: true, sets_data: false, before, node };
         if let Some(session) = step.session() {
             self.owned.entry(session).or_default().push_back(self.steps.next_number());
         }
         self.steps.queue.push_back(step);
+    }
+
+    /// Like [`Overlay::set_keyed`], for a setData.
+    #[inline]
+    pub(super) fn set_data_keyed(&mut self, key: OverlayKey<'_>, zxid: Zxid, node: NodeView) {
+        self.set_keyed(key, zxid, Some(node));
+        self.steps.queue.back_mut().expect("an entry was just added").sets_data = true;
+    }
+
+    /// Returns how many proposed setData of the children of `parent` have a zxid of at least `from`.
+    pub(super) fn child_sets(&mut self, parent: &str, from: Zxid) -> u32 {
+        let (mut sets, next) = self.sets_by_parent.take().unwrap_or((IdMap::default(), self.steps.first));
+        for step in (next..self.steps.next_number()).map(|number| self.steps.get(number)).filter(|step| step.sets_data) {
+            let path = self.steps.path(step);
+            sets.entry(self.key(crate::tree::path::parent(path).unwrap_or(path)).hash).or_default().push(step.zxid);
+        }
+        let count = sets.get(&self.key(parent).hash).map_or(0, |zxids| zxids.len() - zxids.partition_point(|zxid| *zxid < from));
+        self.sets_by_parent = Some((sets, self.steps.next_number()));
+        count as u32
     }
 
     /// Stores and indexes the path of the next entry. Returns its [`OverlayEntry::before`].
@@ -287,6 +310,7 @@ impl Overlay {
     /// Rolls back the changes made since `begin`.
     pub fn take_back(&mut self) {
         self.removals.take_back();
+        self.sets_by_parent = None;
         for number in (self.multi_from.take().expect("take_back follows begin")..self.steps.next_number()).rev() {
             let step = self.steps.queue.pop_back().expect("counted");
             self.forget_owned(&step, VecDeque::pop_back);
@@ -316,6 +340,7 @@ impl Overlay {
             queue.drain(dropped);
             self.steps.queue = queue;
             self.steps.drop_unused_paths();
+            self.sets_by_parent = None;
         }
         self.removals.applied(zxid);
         if self.is_empty() {

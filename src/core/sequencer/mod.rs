@@ -624,6 +624,11 @@ impl Sequencer {
         self.complete_reconfig(state.applied(), wall_ms);
         if self.leadership.expect_leader().stage == EpochStage::Started && self.proposes() {
             self.leadership.expect_leader().stage = EpochStage::Serving;
+            // First, because nothing may follow a membership until it is committed.
+            if self.zab.version() >= falconer_wire::version::KEEPER_CVERSION && !state.counts_child_sets() {
+                let zxid = self.next_zxid();
+                self.propose(zxid, wall_ms, 0, &Origin::default(), crate::tree::child_sets::start_counting());
+            }
             self.propose_initial_members(state, wall_ms);
         }
     }

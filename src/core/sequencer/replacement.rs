@@ -18,7 +18,8 @@ impl Sequencer {
         if !self.prepare.is_owner(&RequestContext::new(state, session, &ids, zxid, wall_ms)) {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::NO_AUTH });
         }
-        if self.zab.version() < version::IDENTITIES_AND_TREES {
+        let is_unreadable = state.replacement_has_child_sets(session) && !self.zab.do_all_read(version::KEEPER_CVERSION);
+        if self.zab.version() < version::IDENTITIES_AND_TREES || is_unreadable {
             return self.propose(zxid, wall_ms, session, origin, Op::Error { code: Code::UNIMPLEMENTED });
         }
         if !self.memory.can_afford_replacement(state, session, self.proposals.unpublished_bytes(), self.lists.membership()) {

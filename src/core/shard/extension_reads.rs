@@ -44,7 +44,8 @@ impl ReadContext<'_> {
             ExtensionRequest::CheckNotExists { path, version } => return self.check_not_exists(path, *version),
             ExtensionRequest::TypedStat { path } => {
                 let node = self.readable(path)?;
-                Stat { ephemeral_owner: node.owner(), ..node.stat() }.encode(out);
+                let (stat, _, owner) = node.stat_with_internals();
+                Stat { ephemeral_owner: owner, ..stat }.encode(out);
                 return Ok(());
             }
             ExtensionRequest::CheckStat { path, version, stat } => {

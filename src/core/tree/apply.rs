@@ -142,8 +142,10 @@ impl TreeState {
         self.view.root.applied = zxid;
     }
 
-    /// Adopts a state from another history as the state after `zxid`. Closes all its sessions and copies the membership from `before`.
+    /// Adopts a state from another history as the state after `zxid`. Closes all its sessions, and copies the membership and the kind of
+    /// `cversion` from `before`.
     pub(super) fn adopt_after(&mut self, before: &TreeView, zxid: Zxid, time_ms: i64) {
+        self.view.root.child_sets.set_counting(&mut self.heap, before.counts_child_sets());
         let sessions: Vec<(i64, SessionRecord)> = self.sessions().collect();
         let mut step = TxnApplier { state: self, out: &mut ApplyOutput::default(), want: ApplyOptions::default(), zxid, time_ms };
         sessions.into_iter().for_each(|(id, session)| step.close_session(id, session));
@@ -371,6 +373,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 Removal::new(self).subtree(target)?;
                 self.result(|_| OpResult::Deleted);
             }
+            ArchivedChange::CreateSkipped { path } if &**path == super::child_sets::START => {
+                let (heap, root) = self.state.parts();
+                root.child_sets.set_counting(heap, true);
+                self.result(|_| OpResult::Checked);
+            }
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => {
                 self.result(|_| OpResult::Checked);
             }
@@ -486,8 +493,9 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let growth = self.state.replace_data(&mut location, path, &fields, data);
         self.state.digest_data(location, hashed, data);
         self.state.after_stat_change(location.handle, hashed);
+        let (heap, root) = self.state.parts();
+        root.child_sets.add(heap, fields.parent, 1);
         if makes_parent_busy(version as u32) {
-            let (heap, root) = self.state.parts();
             root.nodes.store_path(heap, root.nodes.numbered(heap.mem(), fields.parent), path::parent(path).unwrap_or(path));
         }
         if self.want.paths {

@@ -59,6 +59,7 @@ impl TreeState {
         let (heap, root) = self.parts();
         let (nodes, next) = root.nodes.compact_part(heap, at, read_bytes);
         for number in nodes {
+            root.child_sets.compact(heap, number);
             let owner = root.nodes.extra(heap.mem(), number).map_or(0, |extra| extra.owner);
             if let NodeOwner::Session(id) = NodeOwner::of(owner) {
                 root.sessions.compact_nodes(heap, id, number);

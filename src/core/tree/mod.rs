@@ -16,6 +16,7 @@
 mod acl;
 mod apply;
 mod block;
+pub(crate) mod child_sets;
 mod compaction;
 #[cfg(test)]
 mod deep_tests;
@@ -170,6 +171,7 @@ impl TreeState {
         let root = TreeRoot {
             nodes: NodeStore::new(&mut heap, seed),
             sessions: SessionStore::default(),
+            child_sets: Default::default(),
             digest: with_digest.then_some(0),
             applied: Zxid::ZERO,
             ephemeral_count: 0,

@@ -161,6 +161,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         } else if number != NONE {
             state.release_totals_of(number);
             state.close_parent(number);
+            state.view.root.child_sets.remove(&mut state.heap, number);
         }
         state.remove_stat(location.handle, extra, hash);
         state.undigest_data(location, hashed);

@@ -7,6 +7,7 @@
 //! acl      number u32   count u32   count x (perms i32   scheme length u32   id length u32   scheme   id)
 //! node     slot u32   parent u32   czxid mzxid pzxid u64   ctime mtime (ms) owner i64   version aversion i32
 //!          creates u32   acl u32   data length u32 (u32::MAX: null)   name length u32   name   data
+//! sets     count u32: follows a node whose cversion includes that many sets of its children's data (version 2 only)
 //! session  id i64   timeout_ms i32   password 16   owner: conn u64   sequence boot u32   server shard u16
 //! end      nodes u64   sessions u64   has digest u8   digest u128
 //! ```
@@ -34,14 +35,17 @@ use falconer_wire::record::Acl;
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
 
-/// The only format version that this code reads and writes.
+/// The format version of a tree with ZooKeeper's `cversion`.
 pub const VERSION: u16 = 1;
+/// The format version of a tree with Keeper's (`tree::child_sets`).
+const VERSION_WITH_SETS: u16 = 2;
 
 const HEAD: u8 = 1;
 const ACL: u8 = 2;
 const NODE: u8 = 3;
 const SESSION: u8 = 4;
 const END: u8 = 5;
+const SETS: u8 = 6;
 /// Data length that encodes null data.
 const NULL: u32 = u32::MAX;
 
@@ -73,10 +77,27 @@ fn put_u64(out: &mut Vec<u8>, value: u64) {
 
 /// Appends the first record, which says that the snapshot is the state at `zxid`.
 pub fn encode_head(out: &mut Vec<u8>, zxid: Zxid) {
+    encode_head_with(out, zxid, false);
+}
+
+pub(crate) fn encode_head_with(out: &mut Vec<u8>, zxid: Zxid, counts_child_sets: bool) {
     record(out, HEAD, |out| {
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        out.extend_from_slice(&if counts_child_sets { VERSION_WITH_SETS } else { VERSION }.to_le_bytes());
         put_u64(out, zxid.0);
     });
+}
+
+/// Whether the snapshot that starts with `bytes` has Keeper's `cversion`, which releases before 0.4.0 cannot load.
+pub(super) fn has_child_sets(bytes: impl Iterator<Item = u8>) -> bool {
+    bytes.skip(5).take(2).eq(VERSION_WITH_SETS.to_le_bytes())
+}
+
+/// Appends the count of the preceding node, unless it is 0.
+#[inline]
+pub(crate) fn encode_child_sets(out: &mut Vec<u8>, count: u32) {
+    if count != 0 {
+        record(out, SETS, |out| put_u32(out, count));
+    }
 }
 
 /// Appends an ACL that nodes refer to by `id`. [`AclId::OPEN`] needs no record.

@@ -24,6 +24,7 @@ pub(super) const MEMBERSHIP_VERSION: i32 = -1;
 pub(super) struct TreeRoot {
     pub(super) nodes: NodeStore,
     pub(super) sessions: SessionStore,
+    pub(super) child_sets: super::child_sets::ChildSets,
     /// `None` if the digest is disabled. Maintaining it costs a few hashes per change.
     pub(super) digest: Option<u128>,
     pub(super) applied: Zxid,
@@ -164,6 +165,11 @@ impl TreeView {
         self.root.nodes.len()
     }
 
+    /// Whether `cversion` is ClickHouse Keeper's, which also counts the sets of children's data.
+    pub(crate) fn counts_child_sets(&self) -> bool {
+        self.root.child_sets.is_counting
+    }
+
     pub fn ephemeral_count(&self) -> usize {
         self.root.ephemeral_count
     }
@@ -227,12 +233,24 @@ impl<'a> NodeRef<'a> {
         self.node.data()
     }
 
-    /// Returns the stat as clients see it: cversion counts child creations and deletions, and only an ephemeral node has an owner.
+    /// Returns the stat as clients see it: cversion counts child creations and deletions, and in place of Keeper the sets of their data. Only
+    /// an ephemeral node has an owner.
     pub fn stat(&self) -> Stat {
-        self.stat_with_internals().0
+        let stat = self.stat_with_internals().0;
+        Stat { cversion: stat.cversion.wrapping_add(self.child_sets() as i32), ..stat }
     }
 
-    /// Returns the stat, [`NodeRef::creates`] and [`NodeRef::owner`].
+    /// Returns what Keeper's `cversion` adds to ZooKeeper's.
+    #[inline]
+    pub(crate) fn child_sets(&self) -> u32 {
+        if self.view.counts_child_sets() {
+            self.number().map_or(0, |number| self.view.root.child_sets.of(self.view.reader.mem(), number))
+        } else {
+            0
+        }
+    }
+
+    /// Returns the stat with ZooKeeper's cversion, [`NodeRef::creates`] and [`NodeRef::owner`].
     #[inline(always)]
     pub(crate) fn stat_with_internals(&self) -> (Stat, u32, i64) {
         let (node, extra) = (self.node.fields(), self.extra().unwrap_or_else(|| NodeExtra { pzxid: self.czxid(), ..NodeExtra::default() }));

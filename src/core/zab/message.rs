@@ -299,7 +299,7 @@ pub(crate) const LARGE_REQUEST: u8 = 41;
 
 /// Bits of the `NewEpoch` term byte that hold the term. The rest hold the version.
 const TERM_BITS: u32 = 2;
-const _: () = assert!(version::LARGE_TRANSACTIONS - version::OLDEST < 1 << (8 - TERM_BITS));
+const _: () = assert!(version::KEEPER_CVERSION - version::OLDEST < 1 << (8 - TERM_BITS));
 
 /// Returns the length of the first frame in `bytes`, including its prefix; `None` if more bytes are needed.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, PeerDecodeError> {

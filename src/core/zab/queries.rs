@@ -33,6 +33,11 @@ impl Zab {
         self.cx.version()
     }
 
+    /// Whether every member and connected peer can read `version`.
+    pub(crate) fn do_all_read(&self, version: u16) -> bool {
+        self.cx.do_all_read(version)
+    }
+
     pub fn role_status(&self) -> RoleStatus {
         self.role.status()
     }

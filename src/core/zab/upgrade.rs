@@ -24,8 +24,14 @@ impl ZabContext {
 
     /// Whether this server can follow an epoch of `version`, even if it would not move to that version as the leader.
     pub(super) fn supports(&self, version: u16) -> bool {
-        let newest = if self.config.version >= version::NEWEST { version::LARGE_TRANSACTIONS } else { self.config.version };
+        let newest = if self.config.version >= version::NEWEST { version::KEEPER_CVERSION } else { self.config.version };
         version <= newest && version::usable_up_to(version) == version
+    }
+
+    /// Whether every member and connected peer can read `version`, although the ensemble may not use it.
+    pub(super) fn do_all_read(&self, version: u16) -> bool {
+        let mut others = self.voters.servers().chain(self.outbox.peers()).filter(|server| *server != self.me());
+        self.version() >= version || others.all(|server| self.outbox.version_of(server) >= version)
     }
 
     /// Whether every server that would receive `members` can parse its ids. Release 0.1.0 accepts fewer ids, and a server that is down

@@ -6,7 +6,7 @@
 use super::password;
 use super::tree::{ZkAclId, ZkNode, ZkTree};
 use crate::tree::owner::NodeOwner;
-use crate::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head, encode_session};
+use crate::tree::snapshot::{NodeRecord, encode_acl, encode_child_sets, encode_end, encode_head_with, encode_session};
 use crate::tree::{self, SessionRecord, path};
 use falconer_wire::txn::Origin;
 use falconer_wire::zxid::Zxid;
@@ -39,11 +39,21 @@ pub struct ZkTreeRecords<'t> {
 
 impl ZkTreeRecords<'_> {
     /// Passes all records to `take` in chunks and returns a summary. Stops at the first error.
-    pub fn write<E>(&self, mut take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<TreeSummary, E> {
+    pub fn write<E>(&self, take: impl FnMut(&[u8]) -> Result<(), E>) -> Result<TreeSummary, E> {
+        self.write_with(&BTreeMap::new(), take)
+    }
+
+    /// Like [`ZkTreeRecords::write`]. `child_sets` has, by path, what Keeper's `cversion` adds to the one that follows from a node's counter.
+    #[doc(hidden)]
+    pub fn write_with<E>(
+        &self,
+        child_sets: &BTreeMap<Box<str>, u32>,
+        mut take: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<TreeSummary, E> {
         let (mut out, mut contents) = (Vec::new(), TreeSummary::default());
         let mut slots: HashMap<&str, u32, BuildHasherDefault<DefaultHasher>> = HashMap::default();
         let mut acls = BTreeMap::from([(ZkAclId::OPEN, 0)]);
-        encode_head(&mut out, self.zxid);
+        encode_head_with(&mut out, self.zxid, !child_sets.is_empty());
         let is_orphan = |node: &ZkNode| matches!(NodeOwner::of(node.stat.owner), NodeOwner::Session(id) if !self.tree.has_session(id));
         for ((path, node), slot) in self.tree.nodes().filter(|(_, node)| !is_orphan(node)).zip(0..) {
             let next = acls.len() as u32;
@@ -54,6 +64,7 @@ impl ZkTreeRecords<'_> {
             let parent = path::parent(path).map_or(slot, |parent| slots[parent]);
             slots.insert(path, slot);
             record(path, node, slot, parent, acl).encode(&mut out);
+            encode_child_sets(&mut out, child_sets.get(path).copied().unwrap_or(0));
             contents.count(node.stat.owner, node.data.as_ref().map_or(0, |data| data.len()));
             if out.len() >= CHUNK_BYTES {
                 take(&out)?;

@@ -34,6 +34,8 @@ pub(super) struct CensusNode {
     pub acl: Option<u128>,
     /// The owner field that identifies containers and TTL nodes, if the server reports it.
     pub typed_owner: Option<i64>,
+    /// The sequence counter, if the server reports it apart from `cversion`.
+    pub typed_counter: Option<u32>,
     /// An ancestor of the subtree, whose other children may change.
     pub is_ancestor: bool,
 }
@@ -125,7 +127,9 @@ impl TreeReader {
         for reply in replies {
             match reply?.response()? {
                 Response::Data(data, _) => node.data = data.map(xxh3_128),
-                Response::Stat(stat) => node.typed_owner = Some(stat.ephemeral_owner),
+                Response::Stat(stat) => {
+                    (node.typed_owner, node.typed_counter) = (Some(stat.ephemeral_owner), Some(crate::transfer::sequence::counter(&stat)))
+                }
                 Response::Acl(list, _) if list.iter().any(|entry| entry.scheme == "digest" && entry.id.ends_with(":x")) => {
                     let name = &self.server.name;
                     return Err(CliError::Failed(format!(

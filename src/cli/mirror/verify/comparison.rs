@@ -101,7 +101,8 @@ fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Ve
     let zxids = |node: &CensusNode| [node.stat.czxid, node.stat.mzxid, node.stat.pzxid].map(|zxid| zxid.max(0));
     let owners = node.typed_owner.zip(copy.typed_owner).unwrap_or((ours.ephemeral_owner, theirs.ephemeral_owner));
     // The counter of a Keeper whose data came from ZooKeeper can be as high as its cversion.
-    let has_counter = counter(&ours) == counter(&theirs) || is_keeper && i64::from(counter(&theirs)) == i64::from(ours.cversion);
+    let [wanted, copied] = [node, copy].map(|node| node.typed_counter.unwrap_or_else(|| counter(&node.stat)));
+    let has_counter = wanted == copied || is_keeper && i64::from(copied) == i64::from(ours.cversion);
     let fields = [
         ("data", node.data == copy.data),
         ("ACL", node.acl == copy.acl),

@@ -112,8 +112,9 @@ pub(super) fn unusable_nodes(target: &mut MirrorEndpoint, source: &Census) -> Re
     }
     for (path, number) in highest {
         let Some(node) = source.nodes.get(path).filter(|node| !node.is_ancestor) else { continue };
-        let next = unwrapped_counter(counter(&node.stat), number, source.is_keeper);
-        if next != u64::from(counter(&node.stat)) && !issues_next(&mut target.connection, path, next)? {
+        let visible = node.typed_counter.unwrap_or_else(|| counter(&node.stat));
+        let next = unwrapped_counter(visible, number, source.is_keeper);
+        if next != u64::from(visible) && !issues_next(&mut target.connection, path, next)? {
             unusable.push((path.into(), format!("the target would not name its next sequential child {next}")));
         }
     }

@@ -1,6 +1,6 @@
 //! Encodes a published view as a snapshot, in chunks. It can run on any thread while later transactions are applied.
 
-use super::{encode_acl, encode_end, encode_head, encode_node, encode_session};
+use super::{encode_acl, encode_child_sets, encode_end, encode_head_with, encode_node, encode_session};
 use crate::tree::acl::AclIdSet;
 use crate::tree::walk::TreeWalk;
 use crate::tree::{AclId, TreeDamage, TreeScrub, TreeView};
@@ -57,7 +57,7 @@ impl SnapshotEncoder {
         while out.len() < bytes {
             self.next = match self.next {
                 EncoderPosition::Head => {
-                    encode_head(out, self.view.applied());
+                    encode_head_with(out, self.view.applied(), self.view.counts_child_sets());
                     EncoderPosition::Nodes
                 }
                 EncoderPosition::Nodes => self.nodes(bytes, out, scrub.as_deref_mut())?,
@@ -80,6 +80,7 @@ impl SnapshotEncoder {
             }
             *next_slot += u32::from(slot == *next_slot);
             encode_node(out, slot, &node);
+            encode_child_sets(out, node.child_sets());
             Ok(if out.len() < bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
         Ok(if step.is_break() { EncoderPosition::Nodes } else { EncoderPosition::Sessions(None) })

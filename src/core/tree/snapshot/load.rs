@@ -4,7 +4,7 @@
 
 use super::link::UnlinkedNodes;
 use super::siblings::{JobRunner, LoadJob, run_in_order};
-use super::{ACL, END, HEAD, NODE, NULL, SESSION, VERSION};
+use super::{ACL, END, HEAD, NODE, NULL, SESSION, SETS, VERSION, VERSION_WITH_SETS};
 use crate::tree::block::{NONE, NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
 use crate::tree::nodes::ROOT;
@@ -84,6 +84,8 @@ pub struct SnapshotLoader {
     until: Zxid,
     end: Option<EndRecord>,
     nodes: UnlinkedNodes,
+    /// The number of the last node, if it has one and may have children.
+    last_parent: Option<u32>,
 }
 
 impl SnapshotLoader {
@@ -96,7 +98,7 @@ impl SnapshotLoader {
     pub fn with_seed(with_digest: bool, seed: u64) -> SnapshotLoader {
         let mut state = TreeState::empty(with_digest, seed);
         let nodes = UnlinkedNodes::new(&mut state);
-        SnapshotLoader { state, offset: 0, error: None, zxid: None, until: Zxid::MAX, end: None, nodes }
+        SnapshotLoader { state, offset: 0, error: None, zxid: None, until: Zxid::MAX, end: None, nodes, last_parent: None }
     }
 
     /// Clamps later zxids to `zxid`, for a snapshot from another history.
@@ -128,6 +130,7 @@ impl SnapshotLoader {
             (ACL, Some(_)) => self.acl(&mut fields)?,
             (NODE, Some(zxid)) => self.node(&mut fields, zxid)?,
             (SESSION, Some(_)) => self.session(&mut fields)?,
+            (SETS, Some(_)) if self.state.counts_child_sets() => self.child_sets(&mut fields)?,
             (END, Some(_)) => self.read_end(&mut fields)?,
             (HEAD..=END, _) => return Err("head record is missing or duplicated"),
             _ => return Err("unknown record type"),
@@ -136,9 +139,11 @@ impl SnapshotLoader {
     }
 
     fn head(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
-        if fields.u16()? != VERSION {
-            return Err("unsupported snapshot version");
-        }
+        self.state.view.root.child_sets.is_counting = match fields.u16()? {
+            VERSION => false,
+            VERSION_WITH_SETS => true,
+            _ => return Err("unsupported snapshot version"),
+        };
         self.zxid = Some(fields.zxid()?);
         Ok(())
     }
@@ -194,6 +199,14 @@ impl SnapshotLoader {
             });
         }
         self.nodes.push(slot, parent, node);
+        self.last_parent = Some(stored.number).filter(|number| *number != NONE && !is_session(owner));
+        Ok(())
+    }
+
+    fn child_sets(&mut self, fields: &mut RecordFields<'_>) -> LoadResult<()> {
+        let parent = self.last_parent.take().ok_or("count of sets follows no parent")?;
+        let (heap, root) = self.state.parts();
+        root.child_sets.add(heap, parent, fields.u32()?);
         Ok(())
     }
 

@@ -1,0 +1,66 @@
+//! ClickHouse Keeper's `cversion`, which also rises when the data of a child is set. ClickHouse polls it to notice a changed named collection.
+//!
+//! A tree counts from the transaction that [`start_counting`] builds, so every server, backup and replay has the same counts. They are kept
+//! beside the nodes, and a tree that does not count pays one branch. The digest does not cover them.
+
+use super::heap::{Heap, HeapRef};
+use super::ordered::HeapBTree;
+use falconer_wire::txn::{Change, Op};
+
+/// The path in the transaction that starts the counting. No client can send it, because it is not a valid path.
+pub(super) const START: &str = "count sets in cversion";
+
+/// Returns the transaction that starts the counting. It needs `version::KEEPER_CVERSION`.
+pub(crate) fn start_counting() -> Op<'static> {
+    Op::Change(Change::CreateSkipped { path: START })
+}
+
+/// How often the data of a child has been set, by the number of the parent.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ChildSets {
+    pub(super) is_counting: bool,
+    counts: HeapBTree<true>,
+}
+
+impl ChildSets {
+    #[inline]
+    pub(super) fn of(self, mem: HeapRef<'_>, parent: u32) -> u32 {
+        if self.is_counting { self.counts.get(mem, &parent.to_be_bytes()).unwrap_or(0) as u32 } else { 0 }
+    }
+
+    /// Adds to the count of `parent`, which wraps as `cversion` does.
+    #[inline]
+    pub(super) fn add(&mut self, heap: &mut Heap, parent: u32, sets: u32) {
+        if !self.is_counting {
+            return;
+        }
+        let key = parent.to_be_bytes();
+        match self.counts.get(heap.mem(), &key) {
+            Some(count) => self.counts.set(heap, &key, (count as u32).wrapping_add(sets).into()),
+            None => self.counts.insert(heap, &key, sets.into()),
+        }
+    }
+
+    /// Forgets a deleted node, whose number will be used again.
+    #[inline]
+    pub(super) fn remove(&mut self, heap: &mut Heap, parent: u32) {
+        if self.is_counting && self.counts.get(heap.mem(), &parent.to_be_bytes()).is_some() {
+            self.counts.remove(heap, [parent.to_be_bytes()]);
+        }
+    }
+
+    /// Starts counting, or stops and forgets the counts.
+    pub(super) fn set_counting(&mut self, heap: &mut Heap, is_counting: bool) {
+        self.is_counting = is_counting;
+        if !is_counting {
+            self.counts.clear(heap);
+        }
+    }
+
+    /// Moves the entry of `parent` out of closed chunks.
+    pub(super) fn compact(&mut self, heap: &mut Heap, parent: u32) {
+        if self.counts.any_block_on_path(heap.mem(), &parent.to_be_bytes(), |block| heap.is_closed(block)) {
+            self.counts.make_path_mut(heap, &parent.to_be_bytes());
+        }
+    }
+}
