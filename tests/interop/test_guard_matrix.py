@@ -281,6 +281,7 @@ RECORDS = {
     **dict.fromkeys((wire.GET_ACL, wire.GET_ALL_CHILDREN_NUMBER, wire.SYNC, wire.GET_EPHEMERALS, 2010), string(NODE)),
     500: LIST + b"\0",
     506: LIST + b"\0" + boolean(True) + boolean(True),
+    507: string(NODE) + i32(-1),
     2000: string(NODE) + string("") + i32(0) + i32(0) + boolean(False),
     **dict.fromkeys((wire.CHECK, 501), wire.path_version(NODE)),
     504: wire.path_version(NODE) + b"\xff" * 68,
@@ -304,9 +305,10 @@ every_opcode = pytest.mark.parametrize(("opcode", "needs"), OPCODES)
 
 def test_the_table_lists_every_opcode():
     sources = "".join((servers.ROOT / "src" / "wire" / name).read_text() for name in ("request.rs", "request/extension.rs", "feed.rs"))
+    listing = re.search(r"const LIST_RECURSIVE: i32 = (\d+);", (servers.ROOT / "src/wire/request/keeper.rs").read_text())
     modules = re.findall(r"pub mod opcode \{.*?\n\}", sources, re.DOTALL)
     declared = {int(number) for module in modules for number in re.findall(r"pub const \w+: i32 = (-?\d+);", module)}
-    assert declared - {wire.AUTH, wire.SASL} == {opcode for opcode, _ in OPCODES}
+    assert declared - {wire.AUTH, wire.SASL} | {int(listing[1])} == {opcode for opcode, _ in OPCODES}
 
 
 @every_opcode

@@ -24,6 +24,7 @@ CONFIG = """<clickhouse>
         <operation_timeout_ms>100000</operation_timeout_ms><session_timeout_ms>100000</session_timeout_ms>
     </zookeeper>
     <keeper_map_path_prefix>/keeper_map</keeper_map_path_prefix>
+    <named_collections_storage><type>zookeeper</type><path>/collections</path></named_collections_storage>
     <allow_experimental_transactions>1</allow_experimental_transactions>
 </clickhouse>"""
 
@@ -106,3 +107,15 @@ def test_a_large_map_and_transactions_survive_the_leader(tmp_path, count):
             assert run(COUNT_INTACT) == "200000"
             assert transact(run, "after") == "1"
             assert run("DROP TABLE d.m SYNC", CREATE_MAP, COUNT_INTACT) == "0"
+
+
+def test_an_altered_named_collection_reaches_the_other_server(tmp_path):
+    with keeper.Replicas() as replicas:
+        replicas.add().start()
+        homes = [tmp_path / name for name in "ab"]
+        for home in homes:
+            home.mkdir()
+        with clickhouse(homes[0], replicas) as first, clickhouse(homes[1], replicas) as second:
+            for statement, key in (("CREATE NAMED COLLECTION shop AS fruit='pear'", "fruit"), ("ALTER NAMED COLLECTION shop SET nut='pecan'", "nut")):
+                assert first(statement) == ""
+                wire.eventually(lambda key=key: key in second("SELECT mapKeys(collection) FROM system.named_collections"), every_s=0.5)

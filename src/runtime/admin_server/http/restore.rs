@@ -101,6 +101,7 @@ fn refusal(refused: Code) -> RestoreError {
     match refused {
         Code::NO_AUTH => (403, "permission denied by the ACL of /, /zookeeper or /zookeeper/restore".into()),
         Code::SYSTEM_ERROR => (507, format!("the servers lack the memory or disk space for the snapshot. {RESTORE_OFFLINE}")),
+        Code::UNIMPLEMENTED => (500, "Unimplemented: for this snapshot, all servers must be up and run this release".into()),
         refused => (500, refused.name().into()),
     }
 }

@@ -1,0 +1,126 @@
+"""Leader priorities, and the procedures of docs/operating/two-sites.md with the commands as printed."""
+
+import json
+import re
+import time
+
+import namespaces
+import pytest
+import servers
+from copies import falconer
+from directories import read, write
+from sites import MAIN, STANDBY, Sites, Writer
+from test_recovery_procedures import blocks, commands, shell
+
+pytestmark = [pytest.mark.falconer_only("Falconer's own procedures"), pytest.mark.time_limit(240)]
+
+SWITCH, MEMBERS = commands("two-sites", "Planned switch")
+STATUS, RECOVER, DISCARD = commands("two-sites", "Unplanned switch")
+(DISCARD_OLD,) = commands("two-sites", "Return")
+AUTH = "digest:super:secret"
+KINDS = ["list", "reconfig", "keeper"]
+
+
+def status(server):
+    return falconer("status", "--server", server.hosts, code=None).stdout.decode()
+
+
+def priorities(server):
+    rows = map(json.loads, falconer("members", "--json", "--server", server.hosts).stdout.splitlines())
+    return {row["id"]: row["priority"] for row in rows}
+
+
+def switch(sites, voters, observers):
+    """Makes a planned switch to the site of `voters`."""
+    sites.configure(sites.servers, voters)
+    if sites.kind == "reconfig":
+        command = re.sub(r"'(\d)=\S+'", lambda line: f"'{line[1]}={sites.line(int(line[1]), int(line[1]) in voters)}'", SWITCH)
+        shell(command, sites[1], FALCONER_AUTH=AUTH)
+    elif sites.kind == "list":
+        for number in sites.servers:
+            sites[number].terminate()
+            sites.start([number])
+    sites.wait_for_roles(voters, observers)
+    assert re.search(rf"^[{voters[0]}-{voters[-1]}] +leader", shell(MEMBERS, sites[1]), re.MULTILINE)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@namespaces.isolated
+def test_a_planned_switch_loses_no_write_and_no_session(kind):
+    with Sites(kind) as sites, Writer(sites) as writer:
+        time.sleep(1)
+        switch(sites, STANDBY, MAIN)
+        time.sleep(1)
+    print(f"longest write pause: {writer.longest_pause_s * 1000:.0f} ms")
+    assert kind == "list" or writer.states == []
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@namespaces.isolated
+def test_an_unplanned_switch_and_the_return(kind):
+    with Sites(kind) as sites:
+        nodes = write(sites[1], "early")
+        assert read(sites[6]) == nodes
+        sites[6].kill()
+        nodes |= write(sites[4], "late")
+        assert read(sites[5]) == nodes
+        sites.cut()
+        write(sites[1], "lost")
+        for number in MAIN:
+            sites[number].kill()
+        sites[6].spawn()
+        sites.until(lambda: re.search(r"server 6 is at \S+ and lacks \d+ transactions", status(sites[4])))
+        newest = int(re.search(r"recover server ([45]), which has the newest data", shell(STATUS, sites[4], code=1))[1])
+        others = [number for number in STANDBY if number != newest]
+
+        for number in STANDBY:
+            sites[number].terminate()
+        sites.configure(STANDBY, voters=STANDBY)
+        install, add_members = blocks(shell(RECOVER, sites[newest]))
+        shell(install, sites[newest])
+        assert read(sites.start([newest])[newest]) == nodes
+        for number in others:
+            shell(DISCARD, sites[number])
+            sites[number].spawn()
+        if kind == "reconfig":
+            shell(add_members, sites[newest], FALCONER_AUTH=AUTH)
+        sites.wait_for_roles(STANDBY, [])
+        nodes |= write(sites[5], "standby")
+
+        # The fence fails: the old site serves its own history, and each side says so.
+        sites.cut(False)
+        sites.start(MAIN)
+        sites.until(lambda: "has been replaced: `falconer recover` has rebuilt it on these servers: 4, 5, 6" in status(sites[1]))
+        sites.until(lambda: "running with the history that `falconer recover` has replaced: 1, 2, 3" in status(sites[4]))
+        assert "has the replaced history" in sites[1].log() and "has replaced with this server's" in sites[4].log()
+        assert read(sites[4]) == nodes != read(sites[1])
+
+        for number in MAIN:
+            sites[number].terminate()
+            shell(DISCARD_OLD, sites[number])
+        sites.configure(MAIN, voters=STANDBY)
+        sites.start(MAIN).wait_for_roles(STANDBY, MAIN)
+        switch(sites, MAIN, STANDBY)
+        assert all(read(server) == nodes for server in sites.servers.values())
+
+
+@pytest.mark.parametrize("kind", ["list", "keeper"])
+def test_the_leadership_follows_the_priorities(kind):
+    with Sites(kind, voters=(1, 2, 4), priorities={1: 10, 4: 0}, ids=(1, 2, 4)) as sites:
+        assert priorities(sites[2]) == {1: 10, 2: 1, 4: 0}
+        with Writer(sites[4]) as writer:
+            sites.until(lambda: sites.leader() == 1)
+            sites[1].kill()
+            sites.until(lambda: sites.leader() == 2)
+            assert "server 1 has a higher priority, but it is not connected to the leader" in status(sites[2])
+            sites.start([1])
+            sites.until(lambda: "it must keep up for another" in status(sites[2]))
+            sites.until(lambda: sites.leader() == 1)
+        assert writer.states == [], "an election that is followed by a transfer closes no connection"
+
+        time.sleep(1)
+        assert servers.four_letters(sites[4].port, b"rqld") == "Failed to send leadership request to leader."
+        assert servers.four_letters(sites[2].port, b"rqld") == "Sent leadership request to leader."
+        sites.until(lambda: sites.leader() == 2 and "an operator has chosen the current leader" in status(sites[2]))
+        sites.until(lambda: servers.four_letters(sites[2].port, b"ydld") == "Sent yield leadership request to leader.")
+        sites.until(lambda: sites.leader() == 1)
