@@ -79,7 +79,7 @@ class Sites:
                     KEEPER_MEMBER.format(id=number, port=port, votes=number in voters, priority=self.priorities.get(number, 1))
                     for number, port in ports.items()
                 )
-                server.config = server.home / "keeper.xml"
+                server.config, server.settings = server.home / "keeper.xml", {}
                 server.config.write_text(KEEPER.format(id=own, port=server.port, data=server.data_dir, members="".join(members)))
                 continue
             server.settings = {f"server.{number}": self.line(number, number in voters, own) for number in self.servers}

@@ -41,7 +41,7 @@ def switch(sites, voters, observers):
             sites[number].terminate()
             sites.start([number])
     sites.wait_for_roles(voters, observers)
-    assert re.search(rf"^[{voters[0]}-{voters[-1]}] +leader", shell(MEMBERS, sites[1]), re.MULTILINE)
+    sites.until(lambda: re.search(rf"^[{voters[0]}-{voters[-1]}] +leader", shell(MEMBERS, sites[1]), re.MULTILINE))
 
 
 @pytest.mark.parametrize("kind", KINDS)
