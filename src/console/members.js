@@ -3,7 +3,7 @@
 import { ask, count, h, renew, span } from "./app.js";
 
 const UNKNOWN = "unknown";
-const COLUMNS = ["Server", "State", "Role", "Priority", "Peer address", "Client address", "Zxid", "Replication lag", "Uptime", "Version"];
+const COLUMNS = ["Server", "State", "Role", "Peer address", "Client address", "Zxid", "Replication lag", "Uptime", "Version"];
 
 /** Returns the entry for a server in the status of the server that replicates to it. */
 export function learnerOf(id, servers) {
@@ -32,6 +32,12 @@ export function statePill({ id, status, error }, servers) {
 /** JSON numbers above 2^53 are rounded. */
 const zxid = (status) => `${Number.isSafeInteger(status.zxid) ? "" : "about "}0x${BigInt(status.zxid).toString(16)}`;
 
+/** Priorities are shown only if some server has one other than the default. */
+function priority(status, servers) {
+  const areUsed = servers.some((server) => (server.status?.priority ?? 1) !== 1 || server.status?.preferred_leader);
+  return areUsed && Number.isInteger(status?.priority) ? h("div.quiet", {}, `priority\u00a0${status.priority}`) : null;
+}
+
 function row(member, servers) {
   const server = servers.find(({ id }) => id === member.id) ?? { id: member.id };
   const { status } = server;
@@ -41,8 +47,7 @@ function row(member, servers) {
   const cells = [
     h("b", {}, member.id || member.peer_address ? `Server\u00a0${member.id}` : "This\u00a0server"),
     statePill(server, servers),
-    member.is_observer ? "observer" : voter,
-    status?.priority?.toString() ?? (status ? "–" : UNKNOWN),
+    h("span", {}, member.is_observer ? "observer" : voter, priority(status, servers)),
     h("span.mono", {}, member.peer_address ?? "none"),
     h("span.mono", {}, server.address || UNKNOWN),
     status?.loaded_percent === null ? h("span.mono", {}, zxid(status)) : UNKNOWN,

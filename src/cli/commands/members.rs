@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time allowed for a new server to join by itself before it is admitted as an observer.
 const ADMIT_AFTER: Duration = Duration::from_secs(2);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between progress messages while a server catches up.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -105,7 +106,18 @@ impl RunCommand for MembersCommand {
         for left in now.servers().iter().filter(|server| next.get(server.id).is_none()) {
             falconer_runtime::logging::stderr_line!("server {} was removed. It keeps serving its clients until you stop it", left.id);
         }
+        wait_for_leader(&next, to);
         show(&read(to)?, to, out)
+    }
+}
+
+/// Gives a leader that has lost its vote the time to hand over, so that the table does not show the election.
+fn wait_for_leader(list: &List, to: &ClientConnection) {
+    let deadline = Instant::now() + HANDOVER_TIMEOUT;
+    let is_voter = |id| list.get(id).is_some_and(|server| !server.observer);
+    let is_settled = |status: &ServerStatus| status.serving && status.leader.is_none_or(is_voter);
+    while Instant::now() < deadline && !to.survey(STATUS_TIMEOUT).servers.iter().filter_map(|seen| seen.status.as_ref()).all(is_settled) {
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

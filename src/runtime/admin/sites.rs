@@ -31,13 +31,11 @@ pub(super) fn standby(servers: &[SurveyedServer], listed: &[ListedServer], detai
         format!("server {id} is at {} and lacks {lacks}", details.logged_zxid)
     });
     let lag = Some(lag.collect::<Vec<_>>()).filter(|lag| !lag.is_empty())?.join("; ");
-    let since = match reporting().filter_map(|(_, details)| details.leaderless_ms).min() {
-        Some(ms) => format!("since the leader was lost {} s ago", ms / 1000),
-        None => "since these servers last had a leader".into(),
-    };
+    let lost = reporting().filter_map(|(_, details)| details.leaderless_ms).min().map(|ms| format!(" {} s ago", ms / 1000));
     let advice = format!(
-        "Writes that the voters acknowledged just before or {since} are not counted. If the voters will not return, fence them and recover \
-         server {newest}, which has the newest data: see {MANUAL}."
+        "The leader was lost{}. Writes that it acknowledged in its last moments, or since then, are not counted. If the voters will not \
+         return, fence them and recover server {newest}, which has the newest data: see {MANUAL}.",
+        lost.unwrap_or_default()
     );
     Some(Finding { severity: Severity::Warning, what: format!("The last known transaction is {known}: {lag}."), advice })
 }
