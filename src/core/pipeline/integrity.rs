@@ -229,7 +229,7 @@ impl Pipeline {
             // Without a quorum on either side, only a scrub can show which server is corrupt.
             checks.schedule.request();
         }
-        let is_quorum = |has: &dyn Fn(u16) -> bool| sequencer.is_quorum(has);
+        let is_quorum = |has: &dyn Fn(u16) -> bool| sequencer.zab().is_quorum(has);
         if let Some(zxid) = checks.poll.outvoted(&is_quorum).filter(|_| !mutant!(MinorityKeepsServing)) {
             self.withdraw(Corruption::Minority { zxid }, now);
         } else if let Some(zxid) = checks.poll.confirmed(config.server, &is_quorum).filter(|_| !checks.is_confirmed) {
@@ -264,7 +264,7 @@ impl Pipeline {
         }
         let is_dispensable = match withdrawal.has_asked {
             true if mutant!(CorruptServerAlwaysQuarantines) => Some(true),
-            true => self.integrity.poll.quorum_holds_log(&|has| self.sequencer.is_quorum(has)),
+            true => self.integrity.poll.quorum_holds_log(&|has| self.sequencer.zab().is_quorum(has)),
             false => (!withdrawal.was_serving).then_some(false),
         };
         if is_dispensable == Some(true) {

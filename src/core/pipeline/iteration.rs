@@ -449,7 +449,7 @@ impl Pipeline {
         let snapshot = self.journal.superblock().snapshot;
         self.sequencer.log_kept(self.journal.log_base(), snapshot);
         self.journal.retain(self.sequencer.held_by_others());
-        self.journal.retain_snapshot(self.sequencer.oldest_snapshot_sent());
+        self.journal.retain_snapshot(self.sequencer.zab().oldest_snapshot_sent());
         // Only committed batches are applied; a follower's log may hold more.
         let from_zxid = self.journal.durable().zxid.min(self.sequencer.committed());
         let floor = snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);

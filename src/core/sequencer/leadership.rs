@@ -1,20 +1,18 @@
 //! The state that exists only while this server leads. It survives an epoch renewal, and is dropped when the leadership is lost.
+//!
+//! Its handlers borrow the `SequencerContext`. They are in `ordering`, `sessions`, `responses`, `members` and `replacement`.
 
+use super::context::{Now, SequencerContext};
 use super::deadlines::SessionDeadlines;
 use super::members::PendingReconfig;
-use super::replication::BarrierResponse;
+use super::responses::BarrierResponse;
 use crate::id_map::IdMap;
+use crate::zab::RoleStatus;
 use falconer_wire::members::Members;
-use falconer_wire::txn::Origin;
+use falconer_wire::mutant;
+use falconer_wire::txn::{Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
-
-/// The sequencer's role.
-pub(super) enum Leadership {
-    /// Another server leads, or none does.
-    Elsewhere,
-    Here(Box<Leader>),
-}
 
 /// How far a leader has started its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,48 +48,75 @@ impl Leader {
     pub(super) fn accepts_requests(&self) -> bool {
         matches!(self.stage, EpochStage::Started | EpochStage::Serving)
     }
-}
 
-impl Leadership {
-    #[inline]
-    pub(super) fn leader(&self) -> Option<&Leader> {
-        if let Leadership::Here(leader) = self { Some(leader) } else { None }
+    /// Returns whether transactions may be proposed.
+    pub(super) fn proposes(&self, ctx: &SequencerContext) -> bool {
+        // The replication layer does not report a leader as leading while it renews its epoch.
+        let leads = matches!(ctx.zab.role_status(), RoleStatus::Leading { .. }) || mutant!(ProposesWhileRenewing);
+        leads
+            && (self.accepts_requests() || mutant!(ProposesBeforeApplied))
+            && !ctx.zab.wants_renewal()
+            && !ctx.zab.is_yielding()
+            // The leadership transfer request gets its response first.
+            && self.transfer.is_none()
+            && (self.reconfig.is_none() || mutant!(TwoChangesAtOnce))
+            && (self.replacing.is_none() || mutant!(JudgesByReplacedTree))
+            && !ctx.ends_large_session()
+            && ctx.validation.is_none()
+            // A leader removed from the voters is about to step down.
+            && ctx.zab.is_voter()
+            && !ctx.leaving
     }
 
-    #[inline]
-    pub(super) fn leader_mut(&mut self) -> Option<&mut Leader> {
-        if let Leadership::Here(leader) = self { Some(leader) } else { None }
+    /// Starts the leadership, or renews the `previous` one, and proposes (e,0). Nothing is served before that is committed.
+    pub(super) fn begin_epoch(previous: Option<Box<Leader>>, ctx: &mut SequencerContext, epoch: u32) -> Box<Leader> {
+        let mut leader = match previous {
+            Some(mut leader) => {
+                assert!(epoch > leader.epoch, "a renewal moves to a later epoch");
+                let stage = if leader.stage == EpochStage::Starting { EpochStage::Starting } else { EpochStage::Renewing };
+                (leader.epoch, leader.stage, leader.requested) = (epoch, stage, None);
+                leader
+            }
+            None => Box::new(Leader {
+                epoch,
+                stage: EpochStage::Starting,
+                deadlines: SessionDeadlines::new(ctx.config.shards, ctx.config.tick_ms),
+                barriers: VecDeque::new(),
+                upgraded: IdMap::default(),
+                reconfig: None,
+                requested: None,
+                replacing: None,
+                transfer: None,
+            }),
+        };
+        ctx.drop_proposals();
+        leader.adopt_pending_reconfig(ctx);
+        let op = Op::NewEpoch { leader: ctx.server() };
+        ctx.proposals.begin_epoch(&Txn { zxid: Zxid::begin(epoch), time_ms: 0, session: 0, origin: Origin::default(), op }, &ctx.zab);
+        leader
     }
 
-    #[inline]
-    pub(super) fn is_here(&self) -> bool {
-        self.leader().is_some()
-    }
-
-    /// Returns the leader's state in code that orders requests.
-    #[inline]
-    pub(super) fn expect_leader(&mut self) -> &mut Leader {
-        self.leader_mut().expect("only a leader orders requests")
-    }
-
-    /// Starts or renews the leadership. A new leader starts with `deadlines`.
-    pub(super) fn begin_epoch(&mut self, epoch: u32, deadlines: SessionDeadlines) {
-        if let Leadership::Here(leader) = self {
-            assert!(epoch > leader.epoch, "a renewal moves to a later epoch");
-            let stage = if leader.stage == EpochStage::Starting { EpochStage::Starting } else { EpochStage::Renewing };
-            (leader.epoch, leader.stage, leader.requested) = (epoch, stage, None);
-            return;
+    /// Starts serving once (e,0) is applied, and completes what the membership needs.
+    pub(super) fn advance_epoch(&mut self, ctx: &mut SequencerContext, now: Now<'_>) {
+        if !self.accepts_requests() {
+            if now.state.applied().min(ctx.zab.committed()) < Zxid::begin(self.epoch) {
+                return;
+            }
+            let stage = std::mem::replace(&mut self.stage, EpochStage::Started);
+            ctx.resume(ctx.server());
+            if stage == EpochStage::Starting {
+                self.restart_deadlines(ctx, now.state, now.ms);
+            }
         }
-        *self = Leadership::Here(Box::new(Leader {
-            epoch,
-            stage: EpochStage::Starting,
-            deadlines,
-            barriers: VecDeque::new(),
-            upgraded: IdMap::default(),
-            reconfig: None,
-            requested: None,
-            replacing: None,
-            transfer: None,
-        }));
+        self.complete_reconfig(ctx, now.state.applied(), now.wall_ms);
+        if self.stage == EpochStage::Started && self.proposes(ctx) {
+            self.stage = EpochStage::Serving;
+            // First, because nothing may follow a membership until it is committed.
+            if ctx.zab.version() >= falconer_wire::version::KEEPER_CVERSION && !now.state.counts_child_sets() {
+                let zxid = ctx.next_zxid();
+                ctx.propose(zxid, now.wall_ms, 0, &Origin::default(), crate::tree::child_sets::start_counting());
+            }
+            self.propose_initial_members(ctx, now.state, now.wall_ms);
+        }
     }
 }

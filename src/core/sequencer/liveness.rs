@@ -1,49 +1,42 @@
-//! Signs of life between servers, and the bound that they put on session expiry.
+//! Signs of life between servers.
 
 use super::Sequencer;
-use super::deadlines::SessionHolder;
+use super::context::SequencerContext;
 use falconer_wire::limits::FRAME_BYTES_BASIC_MAX;
 use falconer_wire::mutant;
 
 impl Sequencer {
     /// Starts a loop iteration, in which part of a message has arrived from each of the peers in `receiving`.
     pub(crate) fn begin_iteration(&mut self, receiving: impl Iterator<Item = u16>, now_ms: u64) {
-        self.zab.begin_iteration(now_ms);
-        receiving.filter(|_| !mutant!(OnlyWholeMessagesCount)).for_each(|peer| self.zab.on_partial_message(peer, now_ms));
+        self.ctx.zab.begin_iteration(now_ms);
+        receiving.filter(|_| !mutant!(OnlyWholeMessagesCount)).for_each(|peer| self.ctx.zab.on_partial_message(peer, now_ms));
     }
 
     /// Sends a heartbeat or an acknowledgement, if one is due, while a background thread holds up the loop iterations.
     pub(crate) fn keep_alive(&mut self, now_ms: u64) {
         if !mutant!(BusyServerFallsSilent) {
-            self.zab.keep_alive(now_ms);
+            self.ctx.zab.keep_alive(now_ms);
         }
         self.drain_zab_effects(now_ms);
     }
 
-    /// Keeps the ensemble patient until a large request of this server has committed, which takes long on a slow link.
-    pub(super) fn announce_large_request_in_flight(&mut self, now_ms: u64) {
-        let may_be_large = self.forwarded.bytes() > FRAME_BYTES_BASIC_MAX && self.zab.may_announce_large_request(now_ms);
-        if may_be_large && self.forwarded.longest_bytes() > FRAME_BYTES_BASIC_MAX {
-            self.zab.announce_large_request(now_ms);
-        }
-    }
-
     /// Returns how long a peer link may receive nothing before it is closed.
     pub fn link_timeout_ms(&self) -> u64 {
-        self.zab.link_timeout_ms()
+        self.ctx.zab.link_timeout_ms()
     }
 
     /// Logs the role changes after the first `logged` with their causes, and returns the total.
     pub fn log_role_changes(&self, logged: u64) -> u64 {
-        self.zab.log_role_changes(logged)
+        self.ctx.zab.log_role_changes(logged)
     }
+}
 
-    /// Stops waiting for activity reports that are `syncLimit` late, so that no follower delays the expiry of a session for longer.
-    pub(super) fn limit_wait_for_reports(&mut self, now_ms: u64) {
-        let at_ms = now_ms.saturating_sub(self.config.zab.ack_stall_ms);
-        let deadlines = &mut self.leadership.expect_leader().deadlines;
-        for server in self.zab.learner_ids().filter(|_| !mutant!(ExpiryWaitsForCatchUp)) {
-            deadlines.report(SessionHolder::Server(server), at_ms);
+impl SequencerContext {
+    /// Keeps the ensemble patient until a large request of this server has committed, which takes long on a slow link.
+    pub(super) fn announce_large_request_in_flight(&mut self, now_ms: u64) {
+        let may_be_large = self.in_flight.forwarded.bytes() > FRAME_BYTES_BASIC_MAX && self.zab.may_announce_large_request(now_ms);
+        if may_be_large && self.in_flight.forwarded.longest_bytes() > FRAME_BYTES_BASIC_MAX {
+            self.zab.announce_large_request(now_ms);
         }
     }
 }

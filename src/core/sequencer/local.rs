@@ -4,9 +4,11 @@
 //! an ephemeral node upgrades the session to a global one: the leader proposes it with the same id, password and timeout just before the
 //! request. Once an upgrade may be in flight, only the leader can move the session to another connection.
 
+use super::SequencerConfig;
+use super::context::SequencerContext;
 use super::deadlines::{SessionDeadlines, SessionHolder};
+use super::outbox::ShardResponse;
 use super::owners::PendingSessionOwner;
-use super::{Sequencer, SequencerConfig, SequencerEffect};
 use crate::conn_id::ConnId;
 use crate::handoff::message::{FromSequencer, LocalSessionInfo, SequencerResponse, SessionParams, SubmitRequest, op};
 use crate::id_map::IdMap;
@@ -166,131 +168,109 @@ impl LocalSessions {
         session.upgrade_pending |= upgrades && makes_ephemeral();
         Some(LocalSessionInfo { terms: session.params, as_of: self.as_of })
     }
-}
 
-impl Sequencer {
     /// Attaches the local session's details to a request for the leader. With local sessions disabled the request is unchanged; it may
     /// already carry a local session of a ZooKeeper learner.
-    pub(super) fn with_local_session<'s>(&mut self, origin: &Origin, submit: &SubmitRequest<'s>) -> SubmitRequest<'s> {
-        if !self.config.local.enabled {
+    pub(super) fn with_details<'s>(
+        &mut self,
+        config: &LocalSessionConfig,
+        origin: &Origin,
+        submit: &SubmitRequest<'s>,
+    ) -> SubmitRequest<'s> {
+        if !config.enabled {
             return *submit;
         }
-        let upgrades = self.config.local.upgrading;
-        SubmitRequest { local: self.local.session_details(origin, submit, upgrades), ..*submit }
+        SubmitRequest { local: self.session_details(origin, submit, config.upgrading), ..*submit }
     }
 
     /// Creates, moves or closes a local session. Returns false if the request must go to the leader.
-    pub(super) fn handle_locally(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, now_ms: u64) -> bool {
+    pub(super) fn handle(
+        &mut self,
+        ctx: &mut SequencerContext,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        state: &TreeView,
+        now_ms: u64,
+    ) -> bool {
         let what = match submit.opcode {
-            op::CREATE_SESSION if self.gate.is_starting(state.applied()) && !falconer_wire::mutant!(LocalSessionStartsEarly) => {
+            op::CREATE_SESSION if ctx.gate.is_starting(state.applied()) && !falconer_wire::mutant!(LocalSessionStartsEarly) => {
                 SequencerResponse::Drop
             }
-            op::CREATE_SESSION => self.local.create(&self.config, origin, submit, state, now_ms),
+            op::CREATE_SESSION => self.create(&ctx.config, origin, submit, state, now_ms),
             op::ATTACH_SESSION => {
                 let terms = SessionParams::decode(submit.body).expect("the shard encodes valid session parameters");
-                match self.local.may_move(submit.session, &terms.password).map(|session| session.owner) {
+                match self.may_move(submit.session, &terms.password).map(|session| session.owner) {
                     // A move has no transaction, so reads and a close would overtake those writes. The client connects again.
-                    Some(before) if self.has_requests_in_flight(&before) => SequencerResponse::Drop,
+                    Some(before) if ctx.in_flight.has_any_up_to(&before) && !mutant!(LocalMoveOvertakesWrites) => SequencerResponse::Drop,
                     Some(before) => {
                         let message = FromSequencer::Left { session: submit.session, ended: false, asker: None };
-                        self.effects.push_back(SequencerEffect::Down { shard: before.shard, message });
-                        self.local.own(submit.session, terms, *origin, now_ms);
+                        ctx.outbox.send_to_shard(before.shard, message);
+                        self.own(submit.session, terms, *origin, now_ms);
                         SequencerResponse::Attached { session: submit.session, terms }
                     }
                     // A read-only client, and there is no leader to look its session up.
-                    None if !self.gate.is_open() => SequencerResponse::Drop,
+                    None if !ctx.gate.is_open() => SequencerResponse::Drop,
                     None => return false,
                 }
             }
-            // Earlier requests of the connection have completed: see `Shard::on_write`.
-            opcode::CLOSE_SESSION if self.local.is_owned_by(submit.session, origin) => {
-                self.end_local_session(submit.session, Some(origin));
+            // Earlier requests of the connection have completed: see `WriteAdmission::on_write`.
+            opcode::CLOSE_SESSION if self.is_owned_by(submit.session, origin) => {
+                self.end(ctx, submit.session, Some(origin));
                 SequencerResponse::Closed
             }
             _ => return false,
         };
-        let message = FromSequencer::Answer { conn: submit.conn, sequence: submit.sequence, after: Zxid::ZERO, what };
-        self.effects.push_back(SequencerEffect::Down { shard: origin.shard, message });
+        ctx.outbox.respond(ShardResponse { shard: origin.shard, conn: origin.conn, sequence: origin.sequence, after: Zxid::ZERO, what });
         true
     }
 
-    fn has_requests_in_flight(&self, last: &Origin) -> bool {
-        let is_open = self.forwarded.has(last.shard, last.conn, last.sequence) || self.undecided.has_any_of(last.shard, last.conn);
-        is_open && !mutant!(LocalMoveOvertakesWrites)
-    }
-
     /// Ends a local session. `requester`: the connection that requested this, if any.
-    fn end_local_session(&mut self, session: i64, requester: Option<&Origin>) {
-        self.local.remove(session);
-        if self.clients.is_sent(session)
-            && let RoleStatus::Following { serving: true, .. } = self.zab.role_status()
+    fn end(&mut self, ctx: &mut SequencerContext, session: i64, requester: Option<&Origin>) {
+        self.remove(session);
+        if ctx.clients.is_sent(session)
+            && let RoleStatus::Following { serving: true, .. } = ctx.zab.role_status()
         {
             let no_conn = ConnId(u64::MAX);
             let submit =
                 SubmitRequest { conn: no_conn, sequence: 0, route: 0, opcode: op::FORGET, session, local: None, ids: None, body: &[] };
-            self.zab.forward(self.config.boot, 0, &submit.record());
+            ctx.zab.forward(ctx.config.boot, 0, &submit.record());
         }
-        self.clients.forget(session);
-        for shard in 0..self.config.shards as u16 {
+        ctx.clients.forget(session);
+        for shard in 0..ctx.config.shards as u16 {
             let requester = requester.filter(|origin| origin.shard == shard).map(|origin| ConnId(origin.conn));
-            self.effects
-                .push_back(SequencerEffect::Down { shard, message: FromSequencer::Left { session, ended: true, asker: requester } });
+            ctx.outbox.send_to_shard(shard, FromSequencer::Left { session, ended: true, asker: requester });
+        }
+    }
+
+    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
+    pub(super) fn end_all(&mut self, ctx: &mut SequencerContext) {
+        let all: Vec<i64> = self.by_id.keys().copied().collect();
+        all.into_iter().for_each(|session| self.end(ctx, session, None));
+    }
+
+    /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
+    pub(super) fn expire(&mut self, ctx: &mut SequencerContext, now_ms: u64) {
+        if !ctx.gate.is_open() || self.by_id.is_empty() {
+            return;
+        }
+        while let Some(session) = self.next_expired(now_ms) {
+            ctx.expired += 1;
+            self.end(ctx, session, None);
         }
     }
 
     /// Ends `session`, and returns true, if it is local and no upgrade is in flight.
-    pub(crate) fn end_if_local(&mut self, session: i64) -> bool {
-        let is_local = self.local.by_id.get(&session).is_some_and(|session| !session.upgrade_pending);
+    pub(super) fn end_if_local(&mut self, ctx: &mut SequencerContext, session: i64) -> bool {
+        let is_local = self.by_id.get(&session).is_some_and(|session| !session.upgrade_pending);
         if is_local {
-            self.end_local_session(session, None);
+            self.end(ctx, session, None);
         }
         is_local
     }
+}
 
-    /// Ends all local sessions, because the tree was replaced or it is unknown whether they were upgraded.
-    pub(super) fn end_local_sessions(&mut self) {
-        let all: Vec<i64> = self.local.by_id.keys().copied().collect();
-        all.into_iter().for_each(|session| self.end_local_session(session, None));
-    }
-
-    /// Expires local sessions. None expires while the server is closed to clients, since they cannot reach it.
-    pub(super) fn expire_locally(&mut self, now_ms: u64) {
-        if !self.gate.is_open() || self.local.by_id.is_empty() {
-            return;
-        }
-        while let Some(session) = self.local.next_expired(now_ms) {
-            self.expired += 1;
-            self.end_local_session(session, None);
-        }
-    }
-
-    /// Proposes the upgrade of a local session to a global one, owned by `owner`.
-    pub(super) fn upgrade(&mut self, owner: &Origin, session: i64, terms: SessionParams, now_ms: u64, wall_ms: i64) {
-        falconer_wire::mark!("local session upgraded");
-        let zxid = self.next_zxid();
-        if owner.server != self.server() {
-            self.leadership.expect_leader().upgraded.insert(session, (owner.server, zxid));
-        }
-        self.begin_session(zxid, owner, session, terms, now_ms, wall_ms);
-    }
-
-    /// Returns whether the request's server claims a local session that has not been upgraded in the meantime.
-    pub(super) fn is_local(&self, submit: &SubmitRequest<'_>) -> bool {
-        // A ZooKeeper learner can send any value as a session id.
-        let may_be_session = is_session(submit.session);
-        submit.local.is_some()
-            && may_be_session
-            && self.leadership.leader().is_none_or(|leader| !leader.upgraded.contains_key(&submit.session))
-    }
-
-    /// Drops the upgrade records that `server` has seen, as shown by the request's `as_of`.
-    pub(super) fn forget_upgraded(&mut self, server: u16, submit: &SubmitRequest<'_>) {
-        if let Some(LocalSessionInfo { as_of, .. }) = submit.local {
-            // A deferred request of the session is older and still needs the record.
-            self.leadership
-                .expect_leader()
-                .upgraded
-                .retain(|session, (from, at)| *from != server || *at > as_of || self.parked.has_deferred(*session));
-        }
-    }
+/// Returns whether the request's server says that it has the session as a local one.
+pub(super) fn claims_local_session(submit: &SubmitRequest<'_>) -> bool {
+    // A ZooKeeper learner can send any value as a session id.
+    submit.local.is_some() && is_session(submit.session)
 }

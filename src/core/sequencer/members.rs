@@ -4,6 +4,8 @@
 //! operators edit the configuration (`server_lists`). Requests get ZooKeeper's checks in ZooKeeper's order. The replication layer decides
 //! when a membership takes effect.
 
+use super::context::SequencerContext;
+use super::leadership::Leader;
 use super::server_lists::PendingListChange;
 use super::{Sequencer, SequencerEffect};
 use crate::acl::perm;
@@ -54,11 +56,11 @@ impl MembersConfig {
 impl Sequencer {
     /// Returns the state that decides which peers this server links with.
     pub fn replication_view(&self, has_history: bool) -> ReplicationView<'_> {
-        let role = self.zab.role_status();
+        let role = self.ctx.zab.role_status();
         ReplicationView {
-            membership: self.zab.logged_members().or(self.lists.membership()),
-            reported: self.lists.reported(),
-            requested: self.leadership.leader().and_then(|leader| leader.requested.as_ref()).or(self.lists.upcoming()),
+            membership: self.ctx.zab.logged_members().or(self.ctx.lists.membership()),
+            reported: self.ctx.lists.reported(),
+            requested: self.leader.as_deref().and_then(|leader| leader.requested.as_ref()).or(self.ctx.lists.upcoming()),
             leader: if let RoleStatus::Following { leader, .. } = role { Some(leader) } else { None },
             has_history,
             serving: self.serves(),
@@ -68,26 +70,26 @@ impl Sequencer {
     /// See [`Zab::lacks_disk_space`](crate::zab::Zab::lacks_disk_space).
     #[doc(hidden)]
     pub fn lacks_disk_space(&self) -> bool {
-        self.zab.lacks_disk_space()
+        self.ctx.zab.lacks_disk_space()
     }
 
     /// Sets `replication.leader_priority`. Call before any peer connects.
     #[doc(hidden)]
     pub fn set_leader_priority(&mut self, priority: u32) {
-        self.zab.set_priority(priority);
+        self.ctx.zab.set_priority(priority);
     }
 
     /// Returns the replication layer, for its status.
     #[doc(hidden)]
     pub fn zab(&self) -> &crate::zab::Zab {
-        &self.zab
+        &self.ctx.zab
     }
 
     /// Starts a leadership transfer on an operator's command, and returns whether it has begun.
     pub(crate) fn move_leadership(&mut self, to: LeadershipMove, now_ms: u64) -> bool {
         let has_begun = match to {
-            LeadershipMove::Here => self.zab.request_leadership(),
-            LeadershipMove::Away => self.zab.yield_leadership(),
+            LeadershipMove::Here => self.ctx.zab.request_leadership(),
+            LeadershipMove::Away => self.ctx.zab.yield_leadership(),
         };
         self.drain_zab_effects(now_ms);
         has_begun
@@ -95,47 +97,48 @@ impl Sequencer {
 
     /// Returns an edited server list that has not taken effect.
     pub fn pending_list_change(&self) -> Option<&PendingListChange> {
-        self.lists.pending()
+        self.ctx.lists.pending()
     }
 
     pub(crate) fn set_server_list(&mut self, configured: Members) {
-        self.lists.edit(configured);
+        self.ctx.lists.edit(configured);
     }
+}
 
+impl Leader {
     /// Proposes this leader's configured membership if the ensemble has none logged yet.
-    pub(super) fn propose_initial_members(&mut self, state: &TreeView, wall_ms: i64) {
+    pub(super) fn propose_initial_members(&mut self, ctx: &mut SequencerContext, state: &TreeView, wall_ms: i64) {
         if state.members().is_none()
-            && let Some(members) = self.lists.initial_membership(self.zab.is_alone())
+            && let Some(members) = ctx.lists.initial_membership(ctx.zab.is_alone())
         {
-            let zxid = self.next_zxid();
-            self.propose_members(zxid, wall_ms, members, None);
+            let zxid = ctx.next_zxid();
+            self.propose_members(ctx, zxid, wall_ms, members, None);
         }
     }
 
     /// Proposes the configured server list, and returns true, if enough servers run with it.
-    pub(super) fn propose_configured_members(&mut self, wall_ms: i64) -> bool {
-        let next = self.lists.next_membership(|server| self.zab.has_caught_up(server));
-        let is_readable = |next: &&Members| self.lists.membership().is_none_or(|current| self.zab.are_ids_readable(next, current));
-        let Some(members) = next.filter(is_readable).filter(|_| self.proposes()).cloned() else { return false };
+    pub(super) fn propose_configured_members(&mut self, ctx: &mut SequencerContext, wall_ms: i64) -> bool {
+        let next = ctx.lists.next_membership(|server| ctx.zab.has_caught_up(server));
+        let is_readable = |next: &&Members| ctx.lists.membership().is_none_or(|current| ctx.zab.are_ids_readable(next, current));
+        let Some(members) = next.filter(is_readable).filter(|_| self.proposes(ctx)).cloned() else { return false };
         falconer_wire::mark!("edited server list proposed");
         tracing::info!(members = %members.in_one_line(), "applying the configured server list");
-        let zxid = self.next_zxid();
-        self.propose_members(zxid, wall_ms, members, None);
+        let zxid = ctx.next_zxid();
+        self.propose_members(ctx, zxid, wall_ms, members, None);
         true
     }
 
-    /// Notes a committed membership and passes it to the host.
-    pub(super) fn on_members_committed(&mut self, members: Members) {
-        self.lists.set_membership(members.clone());
-        self.effects.push_back(SequencerEffect::Members(members));
-    }
-
     /// Validates a reconfig request and returns the resulting membership.
-    pub(super) fn validate_reconfig(&mut self, context: &RequestContext<'_>, wanted: &ReconfigRequest<'_>) -> Result<Members, Code> {
-        if !self.config.members.may_change {
-            return self.validate_confirmation(context, wanted);
+    pub(super) fn validate_reconfig(
+        &mut self,
+        ctx: &mut SequencerContext,
+        context: &RequestContext<'_>,
+        wanted: &ReconfigRequest<'_>,
+    ) -> Result<Members, Code> {
+        if !ctx.config.members.may_change {
+            return ctx.validate_confirmation(context, wanted);
         }
-        if self.config.members.configured.is_none() {
+        if ctx.config.members.configured.is_none() {
             return Err(Code::UNIMPLEMENTED);
         }
         let current = context.state.members().ok_or(Code::RECONFIG_IN_PROGRESS)?;
@@ -148,29 +151,125 @@ impl Sequencer {
             .and_then(|members| members.servers().iter().try_for_each(check_hosts).map(|()| members))
             .and_then(|members| {
                 // A wildcard stays only for a server that no list names, as in ZooKeeper.
-                let servers = members.servers().iter().map(|server| self.lists.with_dialable_peer_address(server));
+                let servers = members.servers().iter().map(|server| ctx.lists.with_dialable_peer_address(server));
                 Members::new(servers.collect(), members.version).map_err(|bad| bad.to_string())
             });
         let members = members.map_err(|bad| {
-            self.prepare.warn(context, &format!("reconfig rejected: invalid membership: {bad}"));
+            ctx.prepare.warn(context, &format!("reconfig rejected: invalid membership: {bad}"));
             Code::BAD_ARGUMENTS
         })?;
-        if !self.zab.are_ids_readable(&members, &current) {
-            self.prepare
-                .warn(context, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
+        if !ctx.zab.are_ids_readable(&members, &current) {
+            ctx.prepare.warn(context, "reconfig rejected: for an id outside 1 to 254, all servers must be up and newer than release 0.1.0");
             return Err(Code::BAD_ARGUMENTS);
         }
-        if !self.zab.could_commit(&Ensemble::from(&members)) {
+        if !ctx.zab.could_commit(&Ensemble::from(&members)) {
             let what = "reconfig rejected: too few of the new voters are connected and caught up to form a quorum";
-            self.prepare.warn(context, what);
-            if self.prepare.existing(context, CONFIG, perm::WRITE).is_ok() {
-                self.leadership.expect_leader().requested = Some(members);
+            ctx.prepare.warn(context, what);
+            if ctx.prepare.existing(context, CONFIG, perm::WRITE).is_ok() {
+                self.requested = Some(members);
             }
             return Err(Code::NEW_CONFIG_NO_QUORUM);
         }
-        self.prepare.existing(context, CONFIG, perm::WRITE)?;
-        self.leadership.expect_leader().requested = None;
+        ctx.prepare.existing(context, CONFIG, perm::WRITE)?;
+        self.requested = None;
         Ok(members)
+    }
+
+    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
+    /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
+    pub(super) fn on_transfer_leadership(
+        &mut self,
+        ctx: &mut SequencerContext,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        state: &TreeView,
+        wall_ms: i64,
+    ) {
+        let Some(ids) = self.identities_or_drop(ctx, submit.session, origin) else { return };
+        let Ok(Request::Extension(ExtensionRequest::Lead { server })) = Request::decode(LEAD, submit.body) else {
+            unreachable!("request was validated on arrival")
+        };
+        let zxid = ctx.next_zxid();
+        let may = ctx.prepare.existing(&RequestContext::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
+        if may.is_err() {
+            return self.respond(ctx, origin, SequencerResponse::Refused { code: Code::NO_AUTH });
+        }
+        let server = u16::try_from(server).unwrap_or(NO_SERVER);
+        if server == ctx.server() || mutant!(NamesLeaderTooEarly) {
+            ctx.zab.keep_leadership();
+            return self.respond_after_barrier(ctx, origin);
+        }
+        if submit.opcode == op::LEADS {
+            falconer_wire::mark!("leadership transfer elected a different server");
+            return self.respond(ctx, origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
+        }
+        match ctx.zab.hand_over(server) {
+            TransferOutcome::Begun => self.transfer = Some(*origin),
+            TransferOutcome::Unable => self.respond(ctx, origin, SequencerResponse::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
+            TransferOutcome::TooSoon => self.respond(ctx, origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS }),
+        }
+    }
+
+    /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
+    pub(super) fn resolve_aborted_transfer(&mut self, ctx: &mut SequencerContext) {
+        if !ctx.zab.is_yielding()
+            && let Some(origin) = self.transfer.take()
+        {
+            self.respond(ctx, &origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
+        }
+    }
+
+    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `context`: session and
+    /// origin of the request.
+    pub(super) fn propose_members(
+        &mut self,
+        ctx: &mut SequencerContext,
+        zxid: Zxid,
+        wall_ms: i64,
+        mut members: Members,
+        context: Option<(i64, Origin)>,
+    ) {
+        members.version = zxid.0;
+        let text = members.to_string();
+        ctx.proposals.close(&ctx.zab);
+        ctx.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
+        ctx.proposals.close(&ctx.zab);
+        self.reconfig = Some(PendingReconfig { zxid, requester: context });
+    }
+
+    /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
+    pub(super) fn adopt_pending_reconfig(&mut self, ctx: &SequencerContext) {
+        if self.reconfig.is_none() && ctx.zab.changes_members() {
+            self.reconfig = Some(PendingReconfig { zxid: ctx.zab.members_version(), requester: None });
+        }
+    }
+
+    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
+    /// they no longer need the removed servers, and it completes the client's request.
+    pub(super) fn complete_reconfig(&mut self, ctx: &mut SequencerContext, applied: Zxid, wall_ms: i64) {
+        if ctx.zab.wants_renewal() || !matches!(ctx.zab.role_status(), RoleStatus::Leading { .. }) {
+            return;
+        }
+        if let Some(PendingReconfig { requester: context, .. }) = self.reconfig.take_if(|changing| changing.zxid <= applied) {
+            let (session, origin) = context.unwrap_or_default();
+            let zxid = ctx.next_zxid();
+            ctx.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
+        }
+    }
+}
+
+impl SequencerContext {
+    /// Notes a committed membership and passes it to the host.
+    pub(super) fn on_members_committed(&mut self, members: Members) {
+        self.lists.set_membership(members.clone());
+        self.outbox.push(SequencerEffect::Members(members));
+    }
+
+    /// Adopts the membership of a state loaded from a snapshot.
+    pub(super) fn adopt_members_of(&mut self, state: &TreeView) {
+        let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
+        self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
+        self.on_members_committed(members);
     }
 
     /// With reconfiguration disabled, a reconfig can only confirm an edited list, which this returns. It must name the current version, remove
@@ -194,83 +293,6 @@ impl Sequencer {
         }
         tracing::info!(members = %list.in_one_line(), "a client has confirmed the configured server list");
         Ok(list.clone())
-    }
-
-    /// Handles a request to transfer leadership, which needs the same permission as reconfig. A leader that steps down does not respond.
-    /// Instead the next leader is asked whether it is the requested one ([`op::LEADS`]).
-    pub(super) fn on_transfer_leadership(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView, wall_ms: i64) {
-        let Some(ids) = self.identities_or_drop(submit.session, origin) else { return };
-        let Ok(Request::Extension(ExtensionRequest::Lead { server })) = Request::decode(LEAD, submit.body) else {
-            unreachable!("request was validated on arrival")
-        };
-        let zxid = self.next_zxid();
-        let may = self.prepare.existing(&RequestContext::new(state, submit.session, &ids, zxid, wall_ms), CONFIG, perm::WRITE);
-        if may.is_err() {
-            return self.respond(origin, SequencerResponse::Refused { code: Code::NO_AUTH });
-        }
-        let server = u16::try_from(server).unwrap_or(NO_SERVER);
-        if server == self.server() || mutant!(NamesLeaderTooEarly) {
-            self.zab.keep_leadership();
-            return self.respond_after_barrier(origin);
-        }
-        if submit.opcode == op::LEADS {
-            falconer_wire::mark!("leadership transfer elected a different server");
-            return self.respond(origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
-        }
-        match self.zab.hand_over(server) {
-            TransferOutcome::Begun => self.leadership.expect_leader().transfer = Some(*origin),
-            TransferOutcome::Unable => self.respond(origin, SequencerResponse::Refused { code: Code::NEW_CONFIG_NO_QUORUM }),
-            TransferOutcome::TooSoon => self.respond(origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS }),
-        }
-    }
-
-    /// Fails the transfer request if its target did not catch up in time. This server stays leader and accepts a new request.
-    pub(super) fn resolve_aborted_transfer(&mut self) {
-        if !self.zab.is_yielding()
-            && let Some(origin) = self.leadership.leader_mut().and_then(|leader| leader.transfer.take())
-        {
-            self.respond(&origin, SequencerResponse::Refused { code: Code::RECONFIG_IN_PROGRESS });
-        }
-    }
-
-    /// Proposes a membership whose version is `zxid`, in a batch of its own so that the replication layer can find it. `context`: session and
-    /// origin of the request.
-    pub(super) fn propose_members(&mut self, zxid: Zxid, wall_ms: i64, mut members: Members, context: Option<(i64, Origin)>) {
-        members.version = zxid.0;
-        let text = members.to_string();
-        self.proposals.close(&self.zab);
-        self.propose(zxid, wall_ms, 0, &Origin::default(), Op::Members { text: &text });
-        self.proposals.close(&self.zab);
-        self.leadership.expect_leader().reconfig = Some(PendingReconfig { zxid, requester: context });
-    }
-
-    /// Adopts a possibly uncommitted membership change from the log, which a new leader must complete.
-    pub(super) fn adopt_pending_reconfig(&mut self) {
-        if self.leadership.expect_leader().reconfig.is_none() && self.zab.changes_members() {
-            self.leadership.expect_leader().reconfig = Some(PendingReconfig { zxid: self.zab.members_version(), requester: None });
-        }
-    }
-
-    /// Proposes `MembersSettled` once the pending membership is applied. It tells servers that know the change only from their logs that
-    /// they no longer need the removed servers, and it completes the client's request.
-    pub(super) fn complete_reconfig(&mut self, applied: Zxid, wall_ms: i64) {
-        if self.zab.wants_renewal() || !matches!(self.zab.role_status(), RoleStatus::Leading { .. }) {
-            return;
-        }
-        if let Some(PendingReconfig { requester: context, .. }) =
-            self.leadership.expect_leader().reconfig.take_if(|changing| changing.zxid <= applied)
-        {
-            let (session, origin) = context.unwrap_or_default();
-            let zxid = self.next_zxid();
-            self.propose(zxid, wall_ms, session, &origin, Op::MembersSettled);
-        }
-    }
-
-    /// Adopts the membership of a state loaded from a snapshot.
-    pub(super) fn adopt_members_of(&mut self, state: &TreeView) {
-        let Some(members) = state.members().and_then(|text| Members::parse(text).ok()) else { return };
-        self.zab.take_list(VersionedMembership { since: Zxid(members.version), ensemble: Ensemble::from(&members) });
-        self.on_members_committed(members);
     }
 }
 

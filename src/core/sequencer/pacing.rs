@@ -3,9 +3,10 @@
 //! All writes wait while one is applied, so the leader orders one at a time, whichever server it comes from, and pauses after each.
 //! Meanwhile further large requests are deferred and other requests overtake them. Requests of one session are never reordered.
 
+use super::Sequencer;
 use super::config::SequencerQueueLimits;
+use super::context::SequencerContext;
 use super::waiting::ParkedRequest;
-use super::{ExpiryBacklog, Sequencer};
 use crate::cost;
 use crate::handoff::message::SubmitRequest;
 use crate::tree::TreeView;
@@ -28,7 +29,24 @@ pub(super) enum LargeTxnPacing {
     },
 }
 
+/// Why sessions that are due have not been expired.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiryBacklog {
+    None,
+    /// The next one must wait until a large transaction is allowed.
+    Paced,
+    /// There were more than one loop iteration could handle.
+    More,
+}
+
 impl Sequencer {
+    /// Returns when [`Sequencer::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
+    pub fn pause_end_ms(&self) -> u64 {
+        if let LargeTxnPacing::Pause { until_ms } = self.ctx.pacing { until_ms } else { u64::MAX }
+    }
+}
+
+impl SequencerContext {
     /// Notes that the next transaction changes `nodes` nodes. Returns whether it is large.
     pub(super) fn begin_if_large(&mut self, zxid: Zxid, nodes: u64, ends_session: bool) -> bool {
         let is_large = nodes >= self.config.large_step_nodes;
@@ -47,11 +65,6 @@ impl Sequencer {
         {
             self.pacing = LargeTxnPacing::Pause { until_ms: now_ms + (nodes * cost::NODE).div_ceil(1_000_000) };
         }
-    }
-
-    /// Returns when [`Sequencer::tick`] must end the pause after a large transaction, or `u64::MAX` if there is no pause.
-    pub fn pause_end_ms(&self) -> u64 {
-        if let LargeTxnPacing::Pause { until_ms } = self.pacing { until_ms } else { u64::MAX }
     }
 
     pub(super) fn allow_large_txn(&mut self) {

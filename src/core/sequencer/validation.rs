@@ -64,25 +64,27 @@ impl Sequencer {
     /// Sets the rules that writes must meet while this server leads.
     #[doc(hidden)]
     pub fn set_write_rules(&mut self, rules: crate::keeper::WriteRules) {
-        self.prepare.rules = rules;
+        self.ctx.prepare.rules = rules;
     }
 
     pub(crate) fn has_queued_check(&self) -> bool {
-        matches!(self.validation, Some(ValidationState::Queued(_)))
+        matches!(self.ctx.validation, Some(ValidationState::Queued(_)))
     }
 
     /// Takes the request that awaits validation, if any. Call in every loop iteration and pass the result to [`Sequencer::checked`] before
     /// the next.
     pub fn next_check(&mut self) -> Option<ValidationJob> {
-        let ValidationState::Queued(request) = std::mem::replace(self.validation.as_mut()?, ValidationState::Running) else { return None };
-        Some(ValidationJob { request, prepare: self.prepare.take() })
+        let ValidationState::Queued(request) = std::mem::replace(self.ctx.validation.as_mut()?, ValidationState::Running) else {
+            return None;
+        };
+        Some(ValidationJob { request, prepare: self.ctx.prepare.take() })
     }
 
     pub fn checked(&mut self, ValidationResult { prepare, builder, zxid, nodes }: ValidationResult) {
-        if self.validation.take().is_some() {
-            self.begin_if_large(zxid, nodes, false);
-            self.proposals.push_batch(builder, zxid, &self.zab);
-            self.prepare = prepare;
+        if self.ctx.validation.take().is_some() {
+            self.ctx.begin_if_large(zxid, nodes, false);
+            self.ctx.proposals.push_batch(builder, zxid, &self.ctx.zab);
+            self.ctx.prepare = prepare;
         }
     }
 }

@@ -1,0 +1,149 @@
+//! The state that a sequencer keeps across role changes. The handlers of the leader and of local sessions borrow it.
+
+use super::SequencerConfig;
+use super::clients::ClientIdentities;
+use super::gate::ClientGate;
+use super::in_flight::RequestsInFlight;
+use super::memory::EnsembleMemory;
+use super::outbox::{Outbox, SequencerEffect};
+use super::owners::SessionOwners;
+use super::pacing::{ExpiryBacklog, LargeTxnPacing};
+use super::proposals::Proposals;
+use super::server_lists::ServerLists;
+use super::validation::ValidationState;
+use super::waiting::ParkedRequests;
+use crate::acl::identities::Identities;
+use crate::handoff::message::SubmitRequest;
+use crate::prepare::Preparer;
+use crate::tree::TreeView;
+use crate::zab::{Zab, ZabStartState};
+use falconer_wire::mutant;
+use falconer_wire::txn::{Op, Origin, Txn};
+use falconer_wire::zxid::Zxid;
+
+/// The applied tree and the clocks at the time of an input.
+#[derive(Clone, Copy)]
+pub(super) struct Now<'a> {
+    pub state: &'a TreeView,
+    pub ms: u64,
+    pub wall_ms: i64,
+}
+
+pub(super) struct SequencerContext {
+    pub config: SequencerConfig,
+    pub zab: Zab,
+    pub gate: ClientGate,
+    pub lists: ServerLists,
+    /// The server is stopping and proposes nothing more.
+    pub leaving: bool,
+    pub outbox: Outbox,
+
+    // Ordering.
+    pub prepare: Preparer,
+    pub proposals: Proposals,
+    pub validation: Option<ValidationState>,
+    pub pacing: LargeTxnPacing,
+    pub memory: EnsembleMemory,
+
+    // Requests.
+    pub parked: ParkedRequests,
+    pub in_flight: RequestsInFlight,
+
+    // Sessions.
+    pub owners: SessionOwners,
+    pub clients: ClientIdentities,
+    pub expiry: ExpiryBacklog,
+    /// Number of sessions that this server has expired.
+    pub expired: u64,
+}
+
+impl SequencerContext {
+    pub(super) fn new(config: SequencerConfig, start: ZabStartState, now_ms: u64) -> SequencerContext {
+        let zab = Zab::new(config.zab.clone(), start, now_ms);
+        let (tail, mut outbox) = (zab.appended(), Outbox::new(config.shards));
+        if let Some(members) = &config.members.known {
+            outbox.push(SequencerEffect::Members(members.clone()));
+        }
+        SequencerContext {
+            // An ensemble member stays closed to clients until it has a leader.
+            gate: ClientGate::new(zab.is_alone() && config.members.configured.is_none(), now_ms),
+            lists: ServerLists::new(config.zab.server, &config.members, tail.zxid > Zxid::ZERO),
+            leaving: false,
+            outbox,
+            prepare: Preparer::new(config.prepare.clone()),
+            proposals: Proposals::new(tail),
+            validation: None,
+            pacing: LargeTxnPacing::Free,
+            memory: EnsembleMemory::new(config.zab.server, config.tree_bytes_max),
+            parked: ParkedRequests::default(),
+            in_flight: RequestsInFlight::new(zab.server(), config.boot),
+            owners: SessionOwners::default(),
+            clients: ClientIdentities::default(),
+            expiry: ExpiryBacklog::None,
+            expired: 0,
+            zab,
+            config,
+        }
+    }
+
+    pub(super) fn server(&self) -> u16 {
+        self.zab.server()
+    }
+
+    /// Returns whether any request has a zxid but has not been passed to the replication layer.
+    pub(super) fn holds_proposals(&self) -> bool {
+        self.validation.is_some() || !self.proposals.is_replicated()
+    }
+
+    /// Returns whether this leader may propose more.
+    pub(super) fn has_proposal_capacity(&self) -> bool {
+        self.proposals.unpublished_bytes() < self.config.waiting.proposed_bytes_max
+    }
+
+    /// Returns whether another request fits within the forwarding limit.
+    pub(super) fn has_forward_capacity(&self) -> bool {
+        self.in_flight.forwarded.bytes() < self.config.waiting.forwarded_bytes_max || mutant!(ForwardsWithoutEnd)
+    }
+
+    /// False for a standalone server.
+    pub(super) fn may_be_deposed(&self) -> bool {
+        self.config.members.configured.is_some()
+    }
+
+    /// Returns the origin of a request from a local shard.
+    pub(super) fn origin(&self, shard: u16, submit: &SubmitRequest<'_>) -> Origin {
+        Origin { conn: submit.conn.0, sequence: submit.sequence, boot: self.config.boot, server: self.server(), shard }
+    }
+
+    /// Returns the zxid of the next transaction.
+    pub(super) fn next_zxid(&mut self) -> Zxid {
+        let last = self.proposals.last();
+        if last.counter() >= self.config.counter_max {
+            self.zab.renew_soon();
+        }
+        assert!(last.counter() < u32::MAX, "the epoch is renewed before its counter overflows");
+        last.next()
+    }
+
+    pub(super) fn propose(&mut self, zxid: Zxid, time_ms: i64, session: i64, origin: &Origin, op: Op<'_>) {
+        self.proposals.push(&Txn { zxid, time_ms, session, origin: *origin, op }, &self.zab);
+    }
+
+    /// Discards proposals that have not reached the log, and resets the overlay, which logged ones do not need.
+    pub(super) fn drop_proposals(&mut self) {
+        self.proposals.clear();
+        self.owners.clear();
+        self.validation = None;
+        self.allow_large_txn();
+        self.prepare.reset();
+    }
+
+    /// Records the client's identities for this and later requests. Ignores a connection that has lost its session, whose requests can
+    /// arrive after those of the new owner. `is_local`: the session exists on the request's server even if it is not global.
+    pub(super) fn record_identities(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, ids: &[u8], state: &TreeView, is_local: bool) {
+        let owns = self.owners.owner(submit.session, state).map_or(is_local, |owner| owner.is_connection_of(origin));
+        if !self.owners.is_closing(submit.session) && (owns || mutant!(TrustsAnotherConnection)) {
+            self.clients.insert(submit.session, origin, Identities::decode(ids).expect("identities were validated on arrival"));
+        }
+    }
+}
