@@ -4,7 +4,7 @@ use crate::log::disk::Disk;
 use crate::log::recovery::{RecoveredLog, RecoveryError};
 use crate::log::snapshot::{self, SnapshotPointer};
 use crate::tree::snapshot::{SnapshotLoadError, SnapshotLoader};
-use crate::tree::{ApplyOptions, ApplyOutput, LogReplayer, TreeState, TxnPrefetcher};
+use crate::tree::{LogReplayer, TreeState};
 use falconer_wire::batch::Batch;
 use falconer_wire::zxid::Zxid;
 
@@ -67,10 +67,6 @@ pub(super) fn read_snapshot<D: Disk>(
 
 /// Applies the next batch of the log without producing responses or watch events. [`LogReplayer`] is faster for many batches.
 pub fn replay(state: &mut TreeState, batch: &Batch) {
-    let (mut applied, mut ahead) = (ApplyOutput::default(), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
-    for txn in batch.txns() {
-        let paths = ahead.step(state);
-        state.apply_unsettled(txn, paths, &mut applied, ApplyOptions { results: false, paths: false });
-    }
+    state.replay_unsettled(batch, false);
     state.settle();
 }

@@ -6,8 +6,8 @@ use super::load::{LoadError, load_snapshot};
 use crate::log::disk::{Disk, Errno};
 use crate::log::recovery::{FormatOptions, RecoveryError, format_with_snapshot};
 use crate::log::snapshot::{SnapshotFile, SnapshotPointer};
+use crate::tree::TreeState;
 use crate::tree::snapshot::SnapshotEncoder;
-use crate::tree::{ApplyOptions, ApplyOutput, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{BatchBuilder, LogPosition};
 use falconer_wire::txn::{Op, Origin, Txn};
@@ -100,6 +100,5 @@ pub fn apply(state: &mut TreeState, time_ms: i64, op: Op<'_>) {
     let mut builder = BatchBuilder::default();
     let txn = Txn { zxid: state.applied().next(), time_ms, session: 0, origin: Origin::default(), op };
     builder.push(&txn).expect("a small transaction fits in an empty batch");
-    let batch = builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0));
-    batch.txns().for_each(|txn| state.apply(txn, &mut ApplyOutput::default(), ApplyOptions::default()));
+    super::load::replay(state, &builder.close(0, Zxid::ZERO, 0, AlignedBuf::with_capacity(0)));
 }

@@ -1,8 +1,9 @@
-//! Applies the log at startup, while nothing reads the tree.
+//! Applies logged batches, without responses or watch events.
 //!
-//! Adding a node to the path index of a large tree misses the CPU caches at every level, and takes about half the time of a create. A replay
-//! therefore collects the index entries of new nodes and inserts them in hash order, which visits each part of the index once. Creates and
-//! sets fetch a missing node from the collected entries. Any other change to nodes first completes the index.
+//! Adding a node to the path index of a large tree misses the CPU caches at every level, and takes about half the time of a create. While
+//! nothing reads the tree, a [`LogReplayer`] therefore collects the index entries of new nodes and inserts them in hash order, which visits
+//! each part of the index once. Creates and sets fetch a missing node from the collected entries. Any other change to nodes first completes
+//! the index.
 
 use super::nodes::NodeLocation;
 use super::prefetch::TxnPrefetcher;
@@ -47,6 +48,28 @@ impl UnindexedNodes {
 }
 
 impl TreeState {
+    /// Applies a batch without results. The caller must then [settle](TreeState::settle) the state. If `defers_index` is set, it must also
+    /// complete the index.
+    pub(crate) fn replay_unsettled(&mut self, batch: &Batch, defers_index: bool) {
+        if self.unindexed.entries.len() >= ENTRIES_MAX {
+            self.complete_index();
+        }
+        let prefetches_creates = self.unindexed.entries.len() < ENTRIES_PREFETCHED_MAX;
+        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| match &txn.op {
+            ArchivedOp::Change(ArchivedChange::Create { .. }) if !prefetches_creates => &[],
+            _ => txn.changes(),
+        }));
+        let mut output = ApplyOutput::default();
+        for txn in batch.txns() {
+            let paths = ahead.step(self);
+            self.unindexed.is_open = defers_index && self.tolerates_unindexed(txn);
+            if defers_index && !self.unindexed.is_open {
+                self.complete_index();
+            }
+            self.apply_unsettled(txn, paths, &mut output, ApplyOptions::default());
+        }
+    }
+
     /// Finds a node that the index lacks, and adds it to the index.
     #[cold]
     pub(super) fn find_unindexed(&mut self, path: &str) -> Option<NodeLocation> {
@@ -96,24 +119,7 @@ impl LogReplayer {
     }
 
     pub fn apply(&mut self, batch: &Batch) {
-        let state = &mut self.state;
-        if state.unindexed.entries.len() >= ENTRIES_MAX {
-            state.complete_index();
-        }
-        let prefetches_creates = state.unindexed.entries.len() < ENTRIES_PREFETCHED_MAX;
-        let mut ahead = TxnPrefetcher::new(batch.txns().map(|txn| match &txn.op {
-            ArchivedOp::Change(ArchivedChange::Create { .. }) if !prefetches_creates => &[],
-            _ => txn.changes(),
-        }));
-        let mut output = ApplyOutput::default();
-        for txn in batch.txns() {
-            let paths = ahead.step(state);
-            state.unindexed.is_open = state.tolerates_unindexed(txn);
-            if !state.unindexed.is_open {
-                state.complete_index();
-            }
-            state.apply_unsettled(txn, paths, &mut output, ApplyOptions::default());
-        }
+        self.state.replay_unsettled(batch, true);
     }
 
     pub fn finish(mut self) -> TreeState {
