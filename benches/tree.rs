@@ -1,16 +1,18 @@
-//! Measures the in-memory tree: bytes per znode, time per change and lookup, the longest change and batch, and the time to write
+//! Measures the in-memory tree: bytes per znode, time per change and lookup, the longest batch, and the time to write
 //! and load a snapshot. Of these figures, only the bytes per znode are asserted.
 //!
 //! `cargo bench --bench tree` uses a million nodes unless `NODES` is set, and `cargo test --benches` uses 2,000. With `-- pauses`, it
 //! measures only batch times.
 
+use falconer_core::handoff::committed::CommittedBatch;
 use falconer_core::tree::snapshot::{SnapshotEncoder, SnapshotLoader};
-use falconer_core::tree::{ApplyOptions, ApplyOutput, TreeState, path};
+use falconer_core::tree::{TreeState, path};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, BatchBuilder};
 use falconer_wire::limits::BATCH_BYTES_POOLED;
 use falconer_wire::txn::{Change, Op, Origin, Txn};
 use falconer_wire::zxid::Zxid;
+use std::sync::Arc;
 use std::time::Instant;
 
 #[global_allocator]
@@ -26,16 +28,17 @@ fn resident_bytes() -> usize {
     statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages") * 4096
 }
 
-/// Collects changes into batches and applies them. Only the apply step is timed.
+/// Collects changes into batches and applies them as a server does. Only the apply step is timed.
 struct TreeBench {
     state: TreeState,
     builder: BatchBuilder,
     spare: Option<AlignedBuf>,
     zxid: Zxid,
-    /// Duration of each transaction since the last report.
-    took_ns: Vec<u32>,
     /// Duration of each batch, including compaction and publishing.
     batches_ns: Vec<u32>,
+    /// The number of batches in earlier reports, and of changes since then.
+    reported: usize,
+    changes: u64,
 }
 
 impl TreeBench {
@@ -46,8 +49,9 @@ impl TreeBench {
             builder: BatchBuilder::default(),
             spare,
             zxid: Zxid::begin(1),
-            took_ns: Vec::new(),
             batches_ns: Vec::new(),
+            reported: 0,
+            changes: 0,
         }
     }
 
@@ -64,18 +68,13 @@ impl TreeBench {
         if self.builder.is_empty() {
             return;
         }
-        let batch: Batch = self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned"));
-        let (mut applied, mut ahead, begin) = (ApplyOutput::default(), TreeState::ahead(batch.txns()), Instant::now());
+        let batch = Arc::new(self.builder.close(1, Zxid::ZERO, 0, self.spare.take().expect("the buffer was returned")));
+        let start = Instant::now();
         self.state.tidy(2);
-        for txn in batch.txns() {
-            let start = Instant::now();
-            ahead.step(&self.state);
-            self.state.apply(txn, &mut applied, ApplyOptions { results: true, paths: false });
-            self.took_ns.push(start.elapsed().as_nanos() as u32);
-        }
-        drop((applied, ahead, self.state.publish()));
-        self.batches_ns.push(begin.elapsed().as_nanos() as u32);
-        self.spare = Some(batch.into_buffer());
+        drop(CommittedBatch::new(&mut self.state, batch.clone(), 0, 0));
+        self.batches_ns.push(start.elapsed().as_nanos() as u32);
+        self.changes += u64::from(batch.header().count);
+        self.spare = Arc::into_inner(batch).map(Batch::into_buffer);
     }
 
     fn create(&mut self, path: &str, data: Option<&[u8]>, parent_creates: u32) {
@@ -85,13 +84,11 @@ impl TreeBench {
 
     fn report(&mut self, what: &str) {
         self.flush();
-        self.took_ns.sort_unstable();
-        let (count, took) = (self.took_ns.len(), &self.took_ns);
-        let mean = took.iter().map(|ns| u64::from(*ns)).sum::<u64>() / count as u64;
-        let micros = |at: usize| f64::from(took[at]) / 1000.0;
-        let (p99, p9999) = (micros(count * 99 / 100), micros(count * 9999 / 10_000));
-        println!("{what:<40} {mean:>6} ns   p99 {p99:>7.1} us   p99.99 {p9999:>7.1} us   max {:>8.1} us   ({count})", micros(count - 1));
-        self.took_ns = Vec::new();
+        let (took, count) = (&self.batches_ns[self.reported..], std::mem::take(&mut self.changes));
+        let mean = took.iter().map(|ns| u64::from(*ns)).sum::<u64>() / count;
+        let max = f64::from(*took.iter().max().expect("a batch was applied")) / 1000.0;
+        println!("{what:<40} {mean:>6} ns   longest batch {max:>8.1} us   ({count})");
+        self.reported = self.batches_ns.len();
     }
 }
 
@@ -114,7 +111,6 @@ fn grow(driver: &mut TreeBench, nodes: usize, held_for: usize, data: impl Fn(usi
     driver.create(&second, None, 1);
     (0..FANOUT).for_each(|i| driver.create(&directory(i), None, i as u32 + 1));
     driver.report("create directories");
-    driver.took_ns.reserve(nodes);
     let mut held = driver.state.publish();
     for i in 0..nodes {
         if driver.state.node_count() > held.node_count() + held_for {
