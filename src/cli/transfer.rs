@@ -99,19 +99,18 @@ impl Subtree {
     pub(crate) fn read(&mut self, from: &mut ClientConnection, root: &str, recursive: bool, parts: NodeParts) -> Result<(), CliError> {
         let mut walk = SubtreeWalk::from(root).without_system().down_to(if recursive { usize::MAX } else { 0 });
         let relative = |path: &str| path::below(root, path).expect("a walk stays below its root").to_owned();
-        let is_ephemeral = |owner| matches!(owner, NodeOwner::Session(_));
         loop {
             let found = walk.next_nodes(from, READ_AT_ONCE)?;
             if found.is_empty() {
                 return Ok(());
             }
             let (ephemerals, nodes): (Vec<WalkedNode>, Vec<WalkedNode>) =
-                found.into_iter().partition(|node| is_ephemeral(NodeOwner::of(node.stat.ephemeral_owner)));
+                found.into_iter().partition(|node| NodeOwner::of(node.stat.ephemeral_owner).is_session());
             self.ephemerals.extend(ephemerals.iter().map(|node| relative(&node.path)));
             let paths: Vec<&str> = nodes.iter().map(|node| node.path.as_str()).collect();
             for (node, read) in nodes.iter().zip(read_nodes(from, &paths, parts)?) {
                 match read {
-                    Some((entry, _)) if is_ephemeral(entry.owner) => self.ephemerals.push(relative(&node.path)),
+                    Some((entry, _)) if entry.owner.is_session() => self.ephemerals.push(relative(&node.path)),
                     Some((entry, _)) => self.entries.push(SubtreeEntry { path: relative(&node.path), ..entry }),
                     None if node.depth > 0 => {}
                     None => return Err(CliError::refused(opcode::GET_DATA, Code::NO_NODE, &node.path)),

@@ -106,7 +106,7 @@ pub(super) fn run(
 fn gather(past: &TreeView, top: NodeRef<'_>, root: &str) -> BTreeMap<String, SubtreeEntry> {
     let (mut found, mut waiting) = (BTreeMap::new(), vec![(root.to_owned(), top)]);
     while let Some((path, node)) = waiting.pop() {
-        if node.path() == SYSTEM || matches!(NodeOwner::of(node.owner()), NodeOwner::Session(_)) {
+        if node.path() == SYSTEM || NodeOwner::of(node.owner()).is_session() {
             continue;
         }
         waiting.extend(node.child_nodes().map(|node| (child(&path, node.name()), node)));

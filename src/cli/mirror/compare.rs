@@ -111,11 +111,11 @@ impl MirrorLedger {
         target: Option<MirroredNode>,
         changes: &mut ChangePlan,
     ) -> Result<bool, MirrorConflict> {
-        let source = source.filter(|(entry, _)| is_not_ephemeral(entry.owner));
+        let source = source.filter(|(entry, _)| !entry.owner.is_session());
         match (source, target) {
             (None, None) => drop(self.nodes.remove(path)),
-            (None, Some((entry, _))) if !is_not_ephemeral(entry.owner) => drop(self.nodes.remove(path)),
-            (Some(_), Some((entry, _))) if !is_not_ephemeral(entry.owner) => return Err(MirrorConflict::Blocked(path.into())),
+            (None, Some((entry, _))) if entry.owner.is_session() => drop(self.nodes.remove(path)),
+            (Some(_), Some((entry, _))) if entry.owner.is_session() => return Err(MirrorConflict::Blocked(path.into())),
             (None, Some((entry, stat))) => {
                 self.check(path, &stat)?;
                 changes.delete.push(entry);
@@ -143,10 +143,6 @@ impl MirrorLedger {
         }
         Ok(true)
     }
-}
-
-fn is_not_ephemeral(owner: NodeOwner) -> bool {
-    !matches!(owner, NodeOwner::Session(_))
 }
 
 /// A relative path and its `Stat`.
@@ -212,15 +208,15 @@ impl ListingDiff {
         is_root: bool,
     ) -> Result<(), MirrorConflict> {
         let owner = |stat: &Stat| NodeOwner::of(stat.ephemeral_owner);
-        let source = source.filter(|stat| is_not_ephemeral(owner(stat)));
+        let source = source.filter(|stat| !owner(stat).is_session());
         self.nodes += usize::from(source.is_some());
         let is_replaced = self.replaced.as_ref().is_some_and(|above| below(above, &path).is_some());
         match (source, target) {
             (None, None) => {}
-            (source, Some(stat)) if !is_not_ephemeral(owner(&stat)) && (source.is_some() || is_replaced) => {
+            (source, Some(stat)) if owner(&stat).is_session() && (source.is_some() || is_replaced) => {
                 return Err(MirrorConflict::Blocked(path));
             }
-            (None, Some(stat)) if !is_not_ephemeral(owner(&stat)) => self.keep(&path),
+            (None, Some(stat)) if owner(&stat).is_session() => self.keep(&path),
             // Created in a later pass, after the ancestor of the wrong type has been deleted.
             (Some(_), None) if is_replaced => {}
             (Some(_), None) => self.missing.push(path),
@@ -288,7 +284,7 @@ mod tests {
                     if !tree.nodes.contains_key(&path) {
                         tree.put(&path, &[], 0);
                     }
-                    is_not_ephemeral(NodeOwner::of(tree.nodes[&path].1.ephemeral_owner))
+                    !NodeOwner::of(tree.nodes[&path].1.ephemeral_owner).is_session()
                 });
                 path += ["/a", "/a-b", "/b"][*last];
                 if fits && !tree.nodes.contains_key(&path) {
@@ -326,11 +322,7 @@ mod tests {
             for entry in changes.create {
                 let parent = &entry.path[..entry.path.rfind('/').unwrap()];
                 let parent = &self.nodes[if parent.is_empty() { ROOT } else { parent }];
-                assert!(
-                    is_not_ephemeral(NodeOwner::of(parent.1.ephemeral_owner)) && !self.nodes.contains_key(&entry.path),
-                    "{}",
-                    entry.path
-                );
+                assert!(!NodeOwner::of(parent.1.ephemeral_owner).is_session() && !self.nodes.contains_key(&entry.path), "{}", entry.path);
                 self.put(&entry.path, &entry.data.unwrap(), entry.owner.raw());
             }
             for entry in changes.set {
@@ -347,7 +339,7 @@ mod tests {
         /// Returns the non-ephemeral nodes, which a mirror must keep equal.
         fn non_ephemeral(&self) -> BTreeMap<&String, (&Vec<u8>, i64)> {
             let nodes = self.nodes.iter().map(|(path, (data, stat))| (path, (data, stat.ephemeral_owner)));
-            nodes.filter(|(_, (_, owner))| is_not_ephemeral(NodeOwner::of(*owner))).collect()
+            nodes.filter(|(_, (_, owner))| !NodeOwner::of(*owner).is_session()).collect()
         }
     }
 
@@ -383,7 +375,7 @@ mod tests {
                 match compare(&source, &mut target, &mut ledger) {
                     Ok(()) => {}
                     Err(MirrorConflict::Blocked(path)) => {
-                        prop_assert!(there.nodes.iter().any(|(other, (_, stat))| !is_not_ephemeral(NodeOwner::of(stat.ephemeral_owner)) && below(&path, other).is_some()));
+                        prop_assert!(there.nodes.iter().any(|(other, (_, stat))| NodeOwner::of(stat.ephemeral_owner).is_session() && below(&path, other).is_some()));
                         return Ok(());
                     }
                     Err(conflict) => panic!("{conflict:?}"),

@@ -362,7 +362,7 @@ impl<'a> MirrorTask<'a> {
                 Err(error) if error.is(Code::NO_NODE) => return Err(arguments.no_source()),
                 pair => pair?,
             };
-            if path == ROOT && source.is_none_or(|stat| matches!(NodeOwner::of(stat.ephemeral_owner), NodeOwner::Session(_))) {
+            if path == ROOT && source.is_none_or(|stat| NodeOwner::of(stat.ephemeral_owner).is_session()) {
                 return Err(CliError::Failed(format!("cannot mirror ephemeral node {}", arguments.source.path)));
             }
             limiter.spend(1)?;

@@ -269,7 +269,7 @@ impl Preparer {
     ) -> Result<PlannedChange<'r>, Code> {
         check_mode(op, create.mode, ttl_ms, self.config.extended_types_enabled)?;
         let owner = owner_of(op, create.mode, context.session, ttl_ms);
-        if context.owns_nothing && matches!(owner, NodeOwner::Session(_)) {
+        if context.owns_nothing && owner.is_session() {
             return Err(Code::EPHEMERAL_ON_LOCAL_SESSION);
         }
         let requested = &create.path;

@@ -142,7 +142,7 @@ impl TreeModel {
                     _ => 0,
                 };
                 let parent = &self.nodes[&parent_path];
-                if matches!(NodeOwner::of(parent.owner), NodeOwner::Session(_)) || self.nodes.contains_key(&path) {
+                if NodeOwner::of(parent.owner).is_session() || self.nodes.contains_key(&path) {
                     return None;
                 }
                 let zxid = zxid.into();
@@ -275,7 +275,7 @@ impl TreeModel {
             assert_eq!(session.ephemeral_weight(), self.ephemerals(*id).iter().map(|path| weight(path)).sum::<usize>());
         }
         let bytes: usize = self.nodes.iter().map(|(p, n)| p.len() + n.data.as_ref().map_or(0, Vec::len)).sum();
-        let ephemerals = self.nodes.values().filter(|n| matches!(NodeOwner::of(n.owner), NodeOwner::Session(_))).count();
+        let ephemerals = self.nodes.values().filter(|n| NodeOwner::of(n.owner).is_session()).count();
         assert_eq!((state.data_bytes(), state.ephemeral_count()), (bytes as u64, ephemerals));
     }
 

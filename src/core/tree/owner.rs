@@ -30,6 +30,13 @@ impl NodeOwner {
         }
     }
 
+    /// Returns whether the node is ephemeral.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_session(self) -> bool {
+        matches!(self, NodeOwner::Session(_))
+    }
+
     /// Encodes the raw field. A TTL must be between 1 and [`TTL_MS_MAX`].
     pub fn raw(self) -> i64 {
         match self {
@@ -44,7 +51,7 @@ impl NodeOwner {
 /// Returns whether the raw owner field names a session.
 #[inline]
 pub(crate) fn is_session(raw: i64) -> bool {
-    matches!(NodeOwner::of(raw), NodeOwner::Session(_))
+    NodeOwner::of(raw).is_session()
 }
 
 #[cfg(test)]

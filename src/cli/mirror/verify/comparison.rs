@@ -92,7 +92,7 @@ impl Census {
 }
 
 fn is_ephemeral(node: &CensusNode) -> bool {
-    matches!(NodeOwner::of(node.stat.ephemeral_owner), NodeOwner::Session(_))
+    NodeOwner::of(node.stat.ephemeral_owner).is_session()
 }
 
 fn differing_fields(node: &CensusNode, copy: &CensusNode, is_keeper: bool) -> Vec<&'static str> {
