@@ -11,6 +11,7 @@ use super::heap::{Heap, HeapHandle};
 use super::nodes::{NodeExtra, NodeInit, NodeLocation, ROOT, makes_parent_busy};
 use super::owner::{NodeOwner, is_session};
 use super::path::HashedPath;
+use super::preconditions::{ApplyResult, EXISTS, MISSING, NO_SESSION, check_new_version, check_parent};
 use super::reap::ReapKey;
 use super::removal::Removal;
 use super::session::{SessionRecord, native};
@@ -47,11 +48,6 @@ pub struct ApplyOutput<'t> {
     /// True if the transaction was skipped as inconsistent.
     pub has_skipped: bool,
 }
-
-/// Result of applying a change. An error says why it is inconsistent with the state, which is left unchanged.
-pub(super) type ApplyResult<T> = Result<T, &'static str>;
-
-pub(super) const MISSING: &str = "node does not exist";
 
 /// The result of one change, as of immediately after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -359,9 +355,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
                 self.result(|_| OpResult::Deleted);
             }
             ArchivedChange::SetData { path, data, version, .. } => {
-                if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG {
-                    return Err("setData uses the version reserved for the membership");
-                }
+                check_new_version(path, version.to_native())?;
                 let location = self.set_data(target, Cow::Borrowed(path), data.as_ref().map(|d| &**d), version.to_native())?;
                 self.result(|state| OpResult::DataSet { stat: state.node(location.handle).stat() });
             }
@@ -418,7 +412,11 @@ impl<'t> TxnApplier<'_, '_, 't> {
         let (hashed @ HashedPath { path, .. }, parent_path, name, key) = (target.node, target.parent.path, target.name(), target.key);
         let (parent, mut record) = self.parent_of_new(target)?;
         let session = is_session(owner).then(|| self.session(owner)).transpose()?;
-        self.reserve_name(name, &mut record, parent_creates)?;
+        check_parent(is_session(record.owner), record.creates, parent_creates)?;
+        // The last check, after which the create cannot fail.
+        if !record.children.try_insert(&mut self.state.heap, name.as_bytes(), 0) {
+            return Err(EXISTS);
+        }
         self.state.open_parent(parent, &record, target.parent);
         let (data_bytes, acl, parent_acl) = (data.map_or(0, <[u8]>::len), self.intern(acl), self.state.node(record.node).acl_id());
         let (head, totals) = (NodeHeader::of(self.zxid, self.time_ms, acl.0, parent), SubtreeTotals::of_node(path, data_bytes));
@@ -469,15 +467,6 @@ impl<'t> TxnApplier<'_, '_, 't> {
         Ok((number, self.state.root.nodes.record(self.state.heap.mem(), number)))
     }
 
-    /// The last check of a create, after which it cannot fail. `creates` is the parent's number of child creations, including this one.
-    fn reserve_name(&mut self, name: &str, parent: &mut NodeExtra, creates: u32) -> ApplyResult<()> {
-        match NodeOwner::of(parent.owner) {
-            NodeOwner::Session(_) => Err("parent is ephemeral"),
-            _ if creates != parent.creates.wrapping_add(1) => Err("parent's child creation count does not match"),
-            _ => parent.children.try_insert(&mut self.state.heap, name.as_bytes(), 0).then_some(()).ok_or("node already exists"),
-        }
-    }
-
     /// Returns the node's location after a quota update, which moves the node if it is itself a quota stats node.
     fn locate_after_quota_update(&self, location: NodeLocation, path: &str) -> ApplyResult<NodeLocation> {
         if super::quota::is_stats(path) { self.state.locate_existing(path).ok_or(MISSING) } else { Ok(location) }
@@ -522,7 +511,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     fn session(&self, id: i64) -> ApplyResult<SessionRecord> {
-        self.state.session(id).ok_or("session does not exist")
+        self.state.session(id).ok_or(NO_SESSION)
     }
 
     /// Adds or replaces a session.

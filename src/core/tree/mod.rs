@@ -33,6 +33,7 @@ pub mod owner;
 mod parents;
 pub mod path;
 mod pinned;
+mod preconditions;
 mod prefetch;
 mod quota;
 #[cfg(test)]

@@ -1,15 +1,14 @@
 //! Checks every change of a multi against the tree before the first one is applied, so that a multi is applied whole or not at all.
 //!
-//! The preconditions are those of `apply`. An overlay records the effect of earlier changes on the few fields that they read. Each path is
-//! looked up once, and `apply` continues from the result.
+//! An overlay records the effect of earlier changes on the few fields that the `preconditions` read. Each path is looked up once,
+//! and `apply` continues from the result.
 
-use super::apply::{ApplyResult, MISSING};
 use super::block::NONE;
 use super::heap::HeapHandle;
 use super::nodes::{NodeExtra, NodeLocation};
-use super::owner::NodeOwner;
+use super::owner::is_session;
 use super::path::{self, HashedPath};
-use super::view::MEMBERSHIP_VERSION;
+use super::preconditions::{ApplyResult, EXISTS, HAS_CHILDREN, MISSING, NO_SESSION, check_deletable, check_new_version, check_parent};
 use super::{ChangePath, TreeState, quota};
 use falconer_wire::txn::ArchivedChange;
 use hashbrown::HashTable;
@@ -44,7 +43,7 @@ impl NodeShape {
     #[inline]
     fn of(number: u32, parent: u32, record: &NodeExtra) -> NodeShape {
         NodeShape {
-            is_ephemeral: session_of(record.owner).is_some(),
+            is_ephemeral: is_session(record.owner),
             creates: record.creates,
             children: record.count,
             number,
@@ -110,13 +109,8 @@ impl<'t> MultiCheck<'_, 't> {
             ArchivedChange::Create { owner, parent_creates, .. } => self.create(path, owner.to_native(), parent_creates.to_native()),
             ArchivedChange::Delete { .. } => self.delete(path, false),
             ArchivedChange::DeleteTree { .. } => self.delete(path, true),
-            ArchivedChange::SetData { path, version, .. } if *version == MEMBERSHIP_VERSION && &**path == path::CONFIG => {
-                Err("setData uses the version reserved for the membership")
-            }
-            ArchivedChange::SetData { .. } | ArchivedChange::SetAcl { .. } => {
-                let node = self.node(path, NONE).as_mut().ok_or(MISSING)?;
-                Ok((node.parent, std::mem::take(&mut node.handle)))
-            }
+            ArchivedChange::SetData { version, .. } => check_new_version(path.node.path, version.to_native()).and_then(|()| self.set(path)),
+            ArchivedChange::SetAcl { .. } => self.set(path),
             ArchivedChange::Check | ArchivedChange::CreateSkipped { .. } | ArchivedChange::DeleteSkipped => Ok((NONE, HeapHandle::NONE)),
         }
     }
@@ -162,24 +156,26 @@ impl<'t> MultiCheck<'_, 't> {
     }
 
     fn create(&mut self, path: &ChangePath<'t>, owner: i64, creates: u32) -> ApplyResult<(u32, HeapHandle)> {
-        let (session, state, parent) = (session_of(owner), self.state, self.parent(path)?);
-        match () {
-            () if parent.is_ephemeral => return Err("parent is ephemeral"),
-            () if creates != parent.creates.wrapping_add(1) => return Err("parent's child creation count does not match"),
-            () if session.is_some_and(|id| state.session(id).is_none()) => return Err("session does not exist"),
-            () => (parent.creates, parent.children, parent.handle) = (creates, parent.children + 1, HeapHandle::NONE),
+        let (state, parent) = (self.state, self.parent(path)?);
+        check_parent(parent.is_ephemeral, parent.creates, creates)?;
+        if is_session(owner) && state.session(owner).is_none() {
+            return Err(NO_SESSION);
         }
+        (parent.creates, parent.children, parent.handle) = (creates, parent.children + 1, HeapHandle::NONE);
         let parent = parent.number;
         match self.node(path, parent).replace(NodeShape::of(NONE, parent, &NodeExtra { owner, ..NodeExtra::default() })) {
-            Some(_) => Err("node already exists"),
+            Some(_) => Err(EXISTS),
             None => Ok((parent, HeapHandle::NONE)),
         }
     }
 
+    fn set(&mut self, path: &ChangePath<'t>) -> ApplyResult<(u32, HeapHandle)> {
+        let node = self.node(path, NONE).as_mut().ok_or(MISSING)?;
+        Ok((node.parent, std::mem::take(&mut node.handle)))
+    }
+
     fn delete(&mut self, path: &ChangePath<'t>, is_recursive: bool) -> ApplyResult<(u32, HeapHandle)> {
-        if path::is_special(path.node.path) {
-            return Err("system node cannot be deleted");
-        }
+        check_deletable(path.node.path)?;
         let parent = self.parent(path)?;
         parent.children = parent.children.checked_sub(1).ok_or(MISSING)?;
         let parent = parent.number;
@@ -187,7 +183,7 @@ impl<'t> MultiCheck<'_, 't> {
         match node.children {
             0 => {}
             _ if is_recursive => self.clear_below(path.node.path),
-            _ => return Err("node has children"),
+            _ => return Err(HAS_CHILDREN),
         }
         Ok((parent, node.handle))
     }
@@ -205,10 +201,6 @@ impl<'t> MultiCheck<'_, 't> {
         }
         roots.insert(top);
     }
-}
-
-fn session_of(owner: i64) -> Option<i64> {
-    if let NodeOwner::Session(id) = NodeOwner::of(owner) { Some(id) } else { None }
 }
 
 #[cfg(test)]

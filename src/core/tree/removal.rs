@@ -4,11 +4,12 @@
 //! quotas are updated once for many nodes. The order of deletion depends only on the paths, never on memory layout, so every server fires
 //! events in the same order.
 
-use super::apply::{ApplyResult, ChangeKind, NodeChange, TxnApplier};
+use super::apply::{ChangeKind, NodeChange, TxnApplier};
 use super::block::NONE;
 use super::nodes::{NodeExtra, NodeLocation, ROOT};
 use super::owner::NodeOwner;
 use super::path::{self, HashedPath};
+use super::preconditions::{ApplyResult, HAS_CHILDREN, check_deletable};
 use super::quota::{self, PendingQuotaUsage};
 use super::session::OwnedEphemeral;
 use super::totals::SubtreeTotals;
@@ -54,7 +55,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
         let (location, parent) = self.find(path)?;
         let extra = self.step.state.node(location.handle).extra();
         if extra.is_some_and(|extra| extra.count > 0) {
-            return Err("node has children");
+            return Err(HAS_CHILDREN);
         }
         let gone = self.remove_found(path.node.hash, Cow::Borrowed(path.node.path), location, extra.as_ref());
         self.step.state.unlink(parent, path.parent, std::iter::once(path.name()), gone, self.step.zxid);
@@ -111,9 +112,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
     /// Returns the location and parent number of a node that a transaction deletes.
     #[inline(always)]
     fn find(&mut self, path: &ChangePath<'_>) -> ApplyResult<(NodeLocation, u32)> {
-        if path::is_special(path.node.path) {
-            return Err("system node cannot be deleted");
-        }
+        check_deletable(path.node.path)?;
         let location = self.step.find(path)?;
         Ok((location, self.step.state.node(location.handle).node().parent()))
     }
