@@ -158,7 +158,7 @@ impl NodeStore {
         self.numbers() >= CACHED_PARENTS_MAX
     }
 
-    /// Prefetches the ancestors that [`NodeStore::is_at`] reads for these nodes.
+    /// Prefetches the ancestors that are read to check or build the paths of these nodes.
     #[inline]
     pub(super) fn prefetch_lineages(&self, mem: HeapRef<'_>, nodes: &[HeapHandle]) {
         if !self.has_cold_parents() {
@@ -183,28 +183,11 @@ impl NodeStore {
         self.extras.prefetch(mem, numbers);
     }
 
-    /// Like `prefetch`, but also prefetches the nodes' records and ancestors.
-    pub(super) fn prefetch_with_ancestors(self, mem: HeapRef<'_>, keys: &[u64]) {
-        let nodes = self.prefetch(mem, keys).into_iter().filter(|handle| !handle.is_none()).map(|handle| NodeBlock::at(mem, handle));
-        self.prefetch_ancestors(mem, nodes.map(|node| if node.number() == NONE { node.parent() } else { node.number() }).collect());
-    }
-
-    /// Prefetches the records, blocks and first child names of up to [`TOGETHER`] numbered nodes and of their ancestors, until the
-    /// ancestors converge.
-    pub(super) fn prefetch_ancestors(self, mem: HeapRef<'_>, mut numbers: SmallVec<[u32; TOGETHER]>) {
-        numbers.dedup();
-        while numbers.len() > 1 {
-            self.extras.prefetch(mem, &numbers);
-            for number in &mut numbers {
-                let extra = self.record(mem, *number);
-                mem.prefetch(extra.node, 2);
-                if extra.count > 0 {
-                    mem.prefetch(extra.children.top, 1);
-                }
-                *number = extra.parent;
-            }
-            numbers.dedup();
-        }
+    /// Prefetches the records of those `nodes` that have a number.
+    #[inline]
+    pub(super) fn prefetch_records_of(&self, mem: HeapRef<'_>, nodes: &[HeapHandle]) {
+        let numbers = nodes.iter().filter(|node| !node.is_none()).map(|node| NodeBlock::at(mem, *node).number());
+        self.prefetch_records(mem, &numbers.filter(|number| *number != NONE).collect::<SmallVec<[u32; TOGETHER]>>());
     }
 
     /// Returns the keyed hash of a path.

@@ -3,7 +3,7 @@
 //! A large tree does not fit in the CPU caches, so an isolated lookup spends most of its time waiting for memory. Prefetching is only a
 //! hint and never affects results.
 
-use super::block::{NONE, NodeBlock};
+use super::block::NONE;
 use super::heap::HeapHandle;
 use super::ordered::HeapBTree;
 use super::trie::{NODE_LINES, TOGETHER};
@@ -142,8 +142,7 @@ impl PathPrefetcher<'_> {
             let (nodes, mem) = (&self.view.root.nodes, self.view.reader.mem());
             let found = nodes.prefetch(mem, keys);
             if std::mem::take(&mut self.parents) > 1 {
-                let numbers = found.iter().filter(|node| !node.is_none()).map(|node| NodeBlock::at(mem, *node).number());
-                nodes.prefetch_records(mem, &numbers.filter(|number| *number != NONE).collect::<SmallVec<[u32; TOGETHER]>>());
+                nodes.prefetch_records_of(mem, &found);
             }
             nodes.prefetch_lineages(mem, &found);
             self.add_children(&found);

@@ -137,7 +137,9 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
             target.progress = DeleteProgress::Prefetched;
             keys.push(nodes.key(&target.path));
         }
-        nodes.prefetch_with_ancestors(mem, &keys);
+        let found = nodes.prefetch(mem, &keys);
+        nodes.prefetch_records_of(mem, &found);
+        nodes.prefetch_lineages(mem, &found);
     }
 
     /// Removes a node that has no children left, without unlinking it from its parent.

@@ -14,6 +14,7 @@ use super::{AclId, digest, path, quota};
 use falconer_wire::record::{Acl, Stat};
 use falconer_wire::text;
 use falconer_wire::zxid::Zxid;
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// The version of `/zookeeper/config` when it holds the membership. No client write can set this version.
@@ -129,7 +130,13 @@ impl TreeView {
     pub(super) fn for_each_owned(&self, session: i64, mut visit: impl FnMut(&str, u32)) {
         let Some(session) = self.session(session) else { return };
         let numbers: Vec<u32> = session.nodes.iter(self.reader.mem()).map(|(key, _)| number(key)).collect();
-        let prefetch = |some: &&[u32]| self.root.nodes.prefetch_ancestors(self.reader.mem(), (*some).into());
+        let (nodes, mem) = (&self.root.nodes, self.reader.mem());
+        let prefetch = |some: &&[u32]| {
+            nodes.prefetch_records(mem, some);
+            let found: SmallVec<[HeapHandle; TOGETHER]> = some.iter().map(|number| nodes.numbered(mem, *number)).collect();
+            found.iter().for_each(|node| mem.prefetch(*node, 2));
+            nodes.prefetch_lineages(mem, &found);
+        };
         let (mut path, mut parent, mut name_at) = (String::new(), NONE, 0);
         for node in numbers.chunks(TOGETHER).inspect(prefetch).flatten().map(|number| self.numbered(*number)) {
             if std::mem::replace(&mut parent, node.node.parent()) == parent {
