@@ -4,7 +4,7 @@
 pub const LINE_BYTES: usize = 64;
 
 /// Starts loading the cache line at `address`.
-#[inline(always)]
+#[inline]
 pub fn line(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch is a hint and never faults.
@@ -23,7 +23,7 @@ pub fn line(address: *const u8) {
 
 /// Starts taking the cache line at `address` from other cores. Without this, a store to a line that another core has read delays all
 /// later stores.
-#[inline(always)]
+#[inline]
 pub fn line_for_write(address: *const u8) {
     // The intrinsic emits `prefetchw` only with a target feature that is not stable.
     #[cfg(all(target_arch = "x86_64", not(miri)))]

@@ -453,7 +453,7 @@ impl<'t> TxnApplier<'_, '_, 't> {
     }
 
     /// Returns the number and the record of a new node's parent. It gets them if it has none, which clients cannot observe.
-    #[inline(always)]
+    #[inline]
     fn parent_of_new(&mut self, path: &ChangePath<'_>) -> ApplyResult<(u32, NodeExtra)> {
         let mut number = path.parent_number;
         if number == NONE {

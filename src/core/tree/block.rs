@@ -201,7 +201,7 @@ impl<'a> NodeBlock<'a> {
 }
 
 /// Returns whether a label is a whole path.
-#[inline(always)]
+#[inline]
 pub(super) fn is_path(label: &[u8]) -> bool {
     label.first() == Some(&b'/')
 }

@@ -71,7 +71,7 @@ fn block_words(len: usize) -> usize {
 }
 
 /// Returns the bytes that a key with this length, or this length byte, occupies in its block.
-#[inline(always)]
+#[inline]
 fn key_bytes(len: usize) -> usize {
     if len < LONG as usize { 1 + len } else { LONG_BYTES }
 }
@@ -236,7 +236,7 @@ impl<'a> BTreeBlock<'a> {
     }
 
     /// Returns the block that the entry which ends at `end` refers to.
-    #[inline(always)]
+    #[inline]
     fn child(&self, end: usize) -> HeapHandle {
         HeapHandle::of(u64::from_le_bytes(*self.entries[..end].last_chunk().expect("an inner entry ends with a handle")))
     }

@@ -39,7 +39,7 @@ impl<'p> HashedPath<'p> {
 }
 
 /// Sets the top bit of each byte that is a slash, and clears all other bits.
-#[inline(always)]
+#[inline]
 fn slashes(word: &[u8; 8]) -> u64 {
     const LOW_BITS: u64 = u64::from_le_bytes([0x7f; 8]);
     let other = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'/'; 8]);

@@ -219,7 +219,7 @@ pub(super) fn number(key: &[u8]) -> u32 {
 }
 
 impl<'a> NodeRef<'a> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn node(&self) -> NodeBlock<'a> {
         self.node
     }

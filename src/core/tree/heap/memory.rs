@@ -106,7 +106,7 @@ impl HeapRegion {
     ///
     /// # Safety
     /// `base` must be that of a live region whose first step is open.
-    #[inline(always)]
+    #[inline]
     pub(super) unsafe fn handle_limit(base: *mut u64) -> u64 {
         // SAFETY: the word is accessible and aligned. It looks like a free header, so no object contains it.
         unsafe { AtomicU64::from_ptr(base) }.load(Ordering::Relaxed)
