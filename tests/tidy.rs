@@ -85,7 +85,7 @@ fn imports(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
         let modules: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
         let relative = format!("use {}", "super::".repeat(modules.len()));
         for line in code(&text).lines().filter(|line| !line.trim_start().starts_with("//")) {
-            let paths = line.split("crate::").skip(1).chain(line.strip_prefix(&relative));
+            let paths = line.split("crate::").skip(1).chain(line.trim_start_matches("pub ").strip_prefix(&relative));
             let used = paths.filter_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_').next());
             imports.entry(modules[0].into()).or_default().extend(used.filter(|used| *used != modules[0]).map(String::from));
         }

@@ -13,6 +13,7 @@
 //! At most one write is in flight. It holds one batch, or several that queued up during the previous write. A disk failure ends the
 //! process. After any other error the whole write is repeated until it succeeds. The journal reads no clock and does no I/O.
 
+use super::config::LogConfig;
 use super::disk::Errno;
 use super::feed::LogReaderMap;
 use super::job::LogJob;
@@ -20,7 +21,7 @@ use super::recovery::RecoveredLog;
 use super::room::DiskRoom;
 use super::segment::{FIRST_FRAME, LocalHeader, LogLocation, SegmentHeader, file_name};
 use super::snapshot::SnapshotPointer;
-use super::space::{LogConfig, LogSpace, REPEAT_MS};
+use super::space::{LogSpace, REPEAT_MS};
 use super::superblock::{AckWatermark, EpochPromise, Superblock};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::BLOCK_BYTES;

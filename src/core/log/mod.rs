@@ -26,6 +26,7 @@
 //! `recovery` and `load` run at startup and `Journal` runs afterwards. `feed`, `outgoing` and `incoming` exchange data with peers on a
 //! background thread. Transactions and snapshot contents are opaque to this module.
 
+mod config;
 mod corrupt_range;
 mod directory;
 pub mod disk;
@@ -60,6 +61,7 @@ mod write_buffer;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use config::LogConfig;
 #[doc(hidden)]
 pub use directory::is_data_file;
 pub use job::LogJob;
@@ -68,5 +70,4 @@ pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteI
 pub use repair as mend;
 #[doc(hidden)]
 pub use room::DiskRoom;
-pub use space::LogConfig;
 pub use superblock::{AckWatermark, EpochPromise};

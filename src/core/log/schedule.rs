@@ -3,7 +3,7 @@
 //! A snapshot costs as much as the tree is large, so a large tree waits until its log has about that size too. Each such server draws its
 //! threshold anew for every snapshot, so that the voters do not write theirs together. Under heavy load it also rests between snapshots.
 
-use super::space::LogConfig;
+use super::config::LogConfig;
 use super::verify::LogGrowth;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

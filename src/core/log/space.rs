@@ -22,6 +22,8 @@ use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeSet, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use super::config::LogConfig;
+
 /// Number of slots kept ready for rotation.
 const READY_SLOTS: usize = 2;
 /// Without a free slot the log waits, so the next segment is zero-filled in steps this many times as large, which need fewer fsyncs.
@@ -32,48 +34,6 @@ const PEER_LOG_FACTOR: u64 = 2;
 
 /// Delay before repeating a write that the server cannot continue without.
 pub(super) const REPEAT_MS: u64 = 50;
-
-/// Tunable settings of the log. The segment size is not among them; it is fixed when the directory is formatted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LogConfig {
-    /// Minimum number of segment files. More are created on demand. Surplus segments retain older history.
-    pub slots: u32,
-    /// Maximum number of segment files when retaining batches for lagging peers. A large snapshot raises it. See `Journal::retain`.
-    pub slots_for_peers: u32,
-    /// Maximum number of segment files when retaining the log back to the previous snapshot, the fallback if the newest is unreadable.
-    pub slots_for_fallback: u32,
-    /// Bytes of a new segment zero-filled per job. A promise waits for at most one job.
-    pub prepare_bytes: u64,
-    /// Maximum size of a write that groups queued batches. The default takes a disk a few milliseconds.
-    pub write_bytes_max: u64,
-    /// Logged payload after which a snapshot is due. Half to all of the last snapshot's size applies instead if that is larger.
-    pub snapshot_payload_bytes: u64,
-    /// Number of transactions after which a snapshot is also due, if snapshots are small or smaller than the logged payload.
-    pub snapshot_txns: u64,
-    /// Number of complete snapshots to keep, at least 1.
-    pub snapshots_retained: usize,
-    /// Idle time after which a mark is written to record that the last batch is durable.
-    pub mark_idle_ms: u64,
-    /// Delay before retrying an operation that failed because the disk was full.
-    pub retry_ms: u64,
-}
-
-impl Default for LogConfig {
-    fn default() -> LogConfig {
-        LogConfig {
-            slots: 4,
-            slots_for_peers: 8,
-            slots_for_fallback: 0,
-            prepare_bytes: 512 << 10,
-            write_bytes_max: 1 << 20,
-            snapshot_payload_bytes: 64 << 20,
-            snapshot_txns: 1_000_000,
-            snapshots_retained: 3,
-            mark_idle_ms: 5,
-            retry_ms: 2_000,
-        }
-    }
-}
 
 /// The changes that a completed superblock write has made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
