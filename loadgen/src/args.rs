@@ -7,10 +7,12 @@ use crate::clock::StartTime;
 use crate::content::SizeDistribution;
 use crate::gates::Gates;
 use crate::knob::Knob;
+use crate::pace::Speed;
 use crate::security::Security;
 use crate::server::Server;
 use crate::side::{Side, parse_side};
 use crate::spec::{OperationKind, WorkloadSpec};
+use crate::unused_flags::NOT_FOR_TRACES;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use falconer_client::SaslLogin;
 use falconer_client::blocking::tls_options::TlsOptions;
@@ -36,15 +38,29 @@ impl Arguments {
         crate::unused_flags::warnings(&Arguments::command(), &matches).iter().for_each(crate::output::warn);
         let target = match &mut arguments.command {
             None => &mut arguments.run.target,
-            Some(Command::List { .. } | Command::Man { .. } | Command::Merge { .. } | Command::Tune(_) | Command::Scale(_)) => {
-                return Ok(arguments);
+            Some(Command::Replay(run)) => &mut run.target,
+            Some(Command::Tune(TuneArgs { local, .. }) | Command::Scale(ScaleArgs { local, .. })) if local.restart.is_some() => {
+                &mut local.target
             }
             Some(Command::Compare(compare)) => &mut compare.target,
             Some(Command::Fill(fill)) => &mut fill.target,
             Some(Command::Clean { target, .. }) => target,
+            Some(_) => return Ok(arguments),
         };
         target.security = Security::of(&target.tls, target.sasl.clone())?;
         Ok(arguments)
+    }
+
+    /// Returns the options of a command that applies a workload.
+    pub(crate) fn into_load(self) -> Option<(TargetArgs, LoadArgs)> {
+        match self.command {
+            None => Some((self.run.target, self.run.load)),
+            Some(Command::Replay(RunArgs { target, load, .. }) | Command::Compare(CompareArgs { target, load, .. })) => {
+                Some((target, load))
+            }
+            Some(Command::Tune(TuneArgs { local, load, .. }) | Command::Scale(ScaleArgs { local, load, .. })) => Some((local.target, load)),
+            Some(_) => None,
+        }
     }
 }
 
@@ -55,6 +71,16 @@ pub enum Command {
     /// Run the same load against several services in alternating rounds, and print ratios with confidence intervals.
     #[command(mut_arg("servers", |arg| arg.hide(true)), mut_arg("server_pids", |arg| arg.hide(true)))]
     Compare(CompareArgs),
+    /// Forward clients to their servers, and write their traffic to a trace. Stores no values or credentials.
+    Record(RecordArgs),
+    /// Make a trace from ZooKeeper's transaction logs, or from an export of ClickHouse's system.zookeeper_log.
+    Import(ImportArgs),
+    /// Replay a trace, and report how many results differ from the recording.
+    #[command(mut_args = replay_arg)]
+    Replay(RunArgs),
+    /// Act as one of the generators of a command with --generators, which starts this itself.
+    #[command(hide = true)]
+    Worker,
     /// Generate the man pages.
     Man {
         /// Output directory. Receives falconer-loadgen.1 and one page per command.
@@ -68,10 +94,10 @@ pub enum Command {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Start Falconer with candidate settings on this machine, and write the best as a profile.
+    /// Start or restart Falconer with candidate settings, and write the best as a profile.
     #[command(mut_args = local_load_arg)]
     Tune(TuneArgs),
-    /// Start Falconer with several shard counts on this machine, and report throughput, CPU time per stage and the limit.
+    /// Start or restart Falconer with several shard counts, and report throughput, CPU time per stage and the limit.
     #[command(mut_args = local_load_arg)]
     Scale(ScaleArgs),
     /// Create many nodes in a two-level tree and keep them.
@@ -88,10 +114,10 @@ pub enum Command {
 /// Run one workload against one service.
 #[derive(Args, Clone, Debug)]
 pub struct RunArgs {
-    /// A workload from `falconer-loadgen list`, or a TOML file. Defaults to mixed.
+    /// A workload from `falconer-loadgen list`, a TOML file or a trace. Defaults to mixed.
     pub workload: Option<String>,
     /// Start to measure at this Unix time, together with other generators. Give each its own --root, and `merge` their reports.
-    #[arg(long, value_name = "SECONDS", value_parser = StartTime::parse, conflicts_with_all = ["ops", "repeat", "find_max"])]
+    #[arg(long, value_name = "SECONDS", value_parser = StartTime::parse, conflicts_with_all = ["ops", "repeat", "find_max", "generators"])]
     pub start_at: Option<StartTime>,
     #[command(flatten)]
     pub target: TargetArgs,
@@ -107,7 +133,7 @@ pub struct CompareArgs {
     /// Services as NAME=HOST:PORT, with commas between servers. Append @PID to report CPU and memory: zk=127.0.0.1:2182@4711.
     #[arg(required = true, num_args = 2.., value_parser = parse_side)]
     pub sides: Vec<Side>,
-    /// A workload from `falconer-loadgen list`, or a TOML file.
+    /// A workload from `falconer-loadgen list`, a TOML file or a trace.
     #[arg(long, default_value = "mixed")]
     pub workload: String,
     /// Number of runs per service. More rounds detect smaller differences.
@@ -129,10 +155,57 @@ pub struct CompareArgs {
     pub load: LoadArgs,
 }
 
+#[derive(Args, Clone, Debug)]
+pub struct RecordArgs {
+    /// The address at which clients connect. The servers see this machine as their client.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub listen: Server,
+    /// Comma-separated HOST:PORT list. Connections are spread over these servers.
+    #[arg(long = "server", default_value = "127.0.0.1:2181", value_delimiter = ',')]
+    pub servers: Vec<Server>,
+    /// Stop after this time instead of at Ctrl-C.
+    #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
+    pub duration: Option<Duration>,
+    /// Traffic that may wait to be recorded. If there is more, the trace ends and is marked as incomplete.
+    #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub buffer_mib: u32,
+    #[command(flatten)]
+    pub trace: NewTraceArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct ImportArgs {
+    /// Transaction logs (version-2/log.*), or the result of `SELECT * FROM system.zookeeper_log ORDER BY event_time FORMAT JSONEachRow`.
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub trace: NewTraceArgs,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct NewTraceArgs {
+    /// The trace to write.
+    #[arg(long, value_name = "FILE")]
+    pub output: PathBuf,
+    /// Replace node names consistently, so that the trace can be shared.
+    #[arg(long, alias = "anonymize")]
+    pub anonymise: bool,
+}
+
+/// Adapts an option of [`RunArgs`] to `replay`.
+fn replay_arg(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "workload" => arg.required(true).value_name("TRACE").help("A file written by `record` or `import`"),
+        id if NOT_FOR_TRACES.contains(&id) => arg.hide(true),
+        "at" | "reconnect" => arg.hide(true),
+        _ => arg,
+    }
+}
+
 /// Search for the best server settings.
 #[derive(Args, Clone, Debug)]
 pub struct TuneArgs {
-    /// A workload from `falconer-loadgen list`, or a TOML file.
+    /// A workload from `falconer-loadgen list`, a TOML file or a trace.
     #[arg(default_value = "mixed")]
     pub workload: String,
     /// Conditions under which the rate is maximised, such as 'p99<5ms'.
@@ -159,7 +232,7 @@ pub struct TuneArgs {
 /// Measure how the server scales.
 #[derive(Args, Clone, Debug)]
 pub struct ScaleArgs {
-    /// Workloads from `falconer-loadgen list`, or TOML files.
+    /// Workloads from `falconer-loadgen list`, TOML files or traces.
     #[arg(default_values = ["read", "write", "create"])]
     pub workloads: Vec<String>,
     /// Comma-separated shard counts. Defaults to powers of two up to the server's CPUs.
@@ -174,7 +247,7 @@ pub struct ScaleArgs {
     pub load: LoadArgs,
 }
 
-/// The servers that a command starts.
+/// The servers that a command starts or restarts.
 #[derive(Args, Clone, Debug)]
 pub struct LocalArgs {
     /// The server's binary. Defaults to `falconer` beside this program or in PATH.
@@ -183,18 +256,29 @@ pub struct LocalArgs {
     /// A directory on the disk to use. The data is deleted afterwards.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
+    /// Start an ensemble of this many servers on this machine instead of a standalone server.
+    #[arg(long, value_name = "SERVERS", value_parser = clap::value_parser!(u32).range(2..=9), conflicts_with = "restart")]
+    pub ensemble: Option<u32>,
+    /// Use the servers of --server. This shell command must restart them all with the profile in the file $CANDIDATE_PROFILE.
+    #[arg(long, value_name = "COMMAND", requires = "servers")]
+    pub restart: Option<String>,
+    /// The CPUs of each restarted server, which determine the shard counts to try. Defaults to those of this machine.
+    #[arg(long, value_name = "N", requires = "restart", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub server_cpus: Option<u32>,
+    #[command(flatten)]
+    pub target: TargetArgs,
 }
 
 /// Adapts an option of [`LoadArgs`] to the commands that perform many runs on their own servers.
 fn local_load_arg(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
-        "duration" => arg.default_value("2"),
+        "duration" => arg.default_value("2").help("Duration of each run"),
         "warmup" => arg.default_value("500ms"),
         "threads" => {
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
             arg.default_value(&*(cpus / 3).clamp(1, 16).to_string().leak())
         }
-        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" => arg.hide(true),
+        "ops" | "rate" | "at" | "find_max" | "repeat" | "keep" | "speed" | "server_pids" => arg.hide(true),
         _ => arg,
     }
 }
@@ -272,9 +356,21 @@ pub struct LoadArgs {
     /// Number of load generator threads.
     #[arg(long, short, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub threads: u32,
-    /// Duration of the measured phase.
-    #[arg(long, short, default_value = "5", value_name = "TIME", value_parser = parse_duration)]
-    pub duration: Duration,
+    /// Duration of the measured phase. Defaults to 5 s, or to the whole of a trace.
+    #[arg(long, short, value_name = "TIME", value_parser = parse_duration)]
+    pub duration: Option<Duration>,
+    /// Replay a trace at this multiple of its recorded speed, or at the `max` that its dependencies allow.
+    #[arg(long, value_name = "FACTOR|max", value_parser = Speed::parse, conflicts_with_all = ["rate", "find_max"])]
+    pub speed: Option<Speed>,
+    /// Replay this many independent copies of a trace at once.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub copies: u32,
+    /// Apply the load from these comma-separated hosts. They share --rate and --ops; every other option applies to each.
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',', value_parser = host)]
+    pub generators: Vec<String>,
+    /// The shell command that starts falconer-loadgen on one of --generators.
+    #[arg(long, value_name = "COMMAND", default_value = "ssh -o BatchMode=yes {host} falconer-loadgen")]
+    pub launch: String,
     /// Measure this many operations instead of a fixed duration.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub ops: Option<u64>,
@@ -375,14 +471,12 @@ pub struct FillOptions {
     pub threads: u32,
 }
 
-impl TargetArgs {
-    /// Returns the values that apply without any option.
-    pub fn defaults() -> TargetArgs {
-        Arguments::parse_from(["falconer-loadgen"]).run.target
-    }
-}
-
 impl LoadArgs {
+    /// Returns the duration of a workload that is not a trace.
+    pub(crate) fn duration(&self) -> Duration {
+        self.duration.unwrap_or(Duration::from_secs(5))
+    }
+
     /// Rejects the options whose values `command` chooses itself.
     pub fn reject_run_control(&self, command: &str) -> Result<(), String> {
         let options = [
@@ -392,6 +486,7 @@ impl LoadArgs {
             ("--find-max", self.find_max.is_some()),
             ("--repeat", self.repeat > 1),
             ("--keep", self.keep),
+            ("--speed", self.speed.is_some()),
         ];
         options.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(option, _)| Err(format!("{option} does not apply to `{command}`")))
     }
@@ -399,8 +494,15 @@ impl LoadArgs {
     /// Applies the command-line overrides to `spec` and validates it.
     pub fn apply(&self, spec: &mut WorkloadSpec) -> Result<(), String> {
         let set = |field: &mut u32, flag: Option<u32>| *field = flag.unwrap_or(*field);
-        set(&mut spec.connections, self.connections);
         set(&mut spec.outstanding, self.outstanding);
+        if let Some(trace) = &spec.trace {
+            spec.connections = trace.header.lanes.saturating_mul(self.copies);
+            if self.threads > self.copies {
+                return Err(format!("{} threads for --copies {}: each thread needs at least one copy", self.threads, self.copies));
+            }
+            return spec.validate();
+        }
+        set(&mut spec.connections, self.connections);
         set(&mut spec.keys, self.keys);
         set(&mut spec.population, self.population);
         set(&mut spec.consumers, self.consumers);
@@ -442,6 +544,12 @@ fn set_read_percent(spec: &mut WorkloadSpec, percent: u32) -> Result<(), String>
         }
         _ => Err("--read-percent requires a workload with only `get` and `set`".into()),
     }
+}
+
+/// A host becomes part of a shell command.
+fn host(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "@.:_-/".contains(c));
+    if is_plain { Ok(text.into()) } else { Err("expected a name such as g1 or user@g1.example.com") }
 }
 
 fn root(text: &str) -> Result<String, String> {

@@ -39,7 +39,8 @@ impl SizeDistribution {
         max as usize
     }
 
-    fn of(&self, key: u32, version: i32) -> usize {
+    /// Returns the size of a key at a version.
+    pub fn of(&self, key: u32, version: i32) -> usize {
         let drawn = || XorShiftRng::new((u64::from(key) << 32) | u64::from(version as u32)).draw();
         let size = match self {
             SizeDistribution::Fixed(size) => *size,

@@ -116,12 +116,17 @@ impl ControlClient {
 
     /// Creates empty nodes, ignoring those that already exist.
     pub fn create_all(&mut self, paths: &[String]) -> Result<(), ControlError> {
+        self.create_with_data(paths, |_| &[])
+    }
+
+    /// Like [`ControlClient::create_all`], with `data(i)` in the node `paths[i]`.
+    pub(crate) fn create_with_data<'a>(&mut self, paths: &[String], data: impl Fn(usize) -> &'a [u8]) -> Result<(), ControlError> {
         self.pipeline(
             paths.len(),
             |i, send| {
                 send(&Request::Create(CreateRequest {
                     path: paths[i].as_str().into(),
-                    data: Some(&[]),
+                    data: Some(data(i)),
                     acl: OPEN_ACL,
                     mode: CreateMode::Persistent,
                 }))

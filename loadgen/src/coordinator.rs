@@ -43,6 +43,15 @@ pub struct Phases {
     pub limit: Duration,
 }
 
+/// The points of a run at which several generators coordinate.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug, Serialize, Deserialize)]
+pub enum RunStep {
+    /// The sessions are open, and the warm-up is next.
+    Opened,
+    Measuring,
+    Measured,
+}
+
 /// Monitoring and side activities of a run.
 pub struct RunHooks<'a> {
     pub monitor: &'a ProcessMonitor,
@@ -50,6 +59,8 @@ pub struct RunHooks<'a> {
     pub actions: &'a [Action],
     /// Called with each second's stats once that second is complete.
     pub on_row: &'a mut dyn FnMut(&SecondStats),
+    /// The run waits until this returns.
+    pub on_step: &'a dyn Fn(RunStep),
     /// Ends the measured phase when set.
     pub interrupted: &'a AtomicBool,
 }
@@ -176,6 +187,7 @@ impl WorkerPool {
         self.wait("opening the sessions", WaitCondition::Reports(phases.limit), &mut nothing, hooks)?;
         let opening = begin.elapsed();
         let opened = hooks.monitor.sample()?;
+        (hooks.on_step)(RunStep::Opened);
         let mut warm_up = phases.warm_up;
         if let Some(start_at) = phases.start_at.filter(|_| self.failure.is_none()) {
             let pause = start_at.remaining().map_err(RunError::Late)?.saturating_sub(warm_up);
@@ -192,6 +204,7 @@ impl WorkerPool {
         let start = hooks.monitor.sample_with_metrics()?;
         let length = if let PhaseEnd::Elapsed(duration) = phases.until { Some(duration.as_nanos() as u64) } else { None };
         self.shared.begin(now_ns(), length);
+        (hooks.on_step)(RunStep::Measuring);
         let mut actions = ActionSchedule::new(hooks.actions);
         let wait = match phases.until {
             PhaseEnd::Elapsed(duration) => WaitCondition::Pause(duration),
@@ -201,6 +214,7 @@ impl WorkerPool {
         // Sample before draining: a thread's exact CPU time disappears when it exits.
         let mut after = hooks.monitor.sample()?;
         let (from_ns, to_ns) = self.shared.end(now_ns());
+        (hooks.on_step)(RunStep::Measured);
         // Querying the servers takes time, so it happens outside the measured phase.
         after.metrics = hooks.monitor.sample_with_metrics()?.metrics;
         let (stall_from_ns, stall_ns) = self.shared.longest_stall();

@@ -1,20 +1,26 @@
-//! Falconer servers that `tune` and `scale` start on this machine, each on a free loopback port and in a directory of its own.
+//! The servers of `tune` and `scale`. Unless the user's command restarts them, they start on this machine, on free loopback ports and in a
+//! temporary directory.
 //!
 //! The generator and the server get separate CPUs if there are enough, so that no setting wins by leaving CPU time to the generator.
 
 use crate::args::{LoadArgs, LocalArgs, TargetArgs};
 use crate::arrivals::Schedule;
+use crate::pace::Speed;
 use crate::plan::{PlanError, RunPlan};
 use crate::progress::ProgressDisplay;
 use crate::report::Report;
-use crate::run::run_once;
+use crate::restart::restart;
+use crate::run::{run_once, spec_of};
 use crate::server::Server;
 use crate::spec::WorkloadSpec;
+use crate::trace::TraceFile;
 use falconer_host::process::{self, die_with_parent};
 use falconer_host::topology::CpuTopology;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -41,11 +47,13 @@ pub fn profile_text(settings: &Settings) -> String {
 /// Starts servers and applies loads to them.
 pub struct LocalBench<'a> {
     binary: PathBuf,
-    dir: PathBuf,
+    options: &'a LocalArgs,
     server_cpus: Vec<usize>,
     generator_cpus: Vec<usize>,
     /// The number of CPUs that a server can keep busy.
     pub cpus: usize,
+    /// Whether the restarted servers may have other settings than the default.
+    is_changed: Cell<bool>,
     interrupted: &'a AtomicBool,
 }
 
@@ -54,7 +62,7 @@ fn stay_on(cpus: &[usize]) -> Result<(), PlanError> {
 }
 
 impl<'a> LocalBench<'a> {
-    pub fn new(options: &LocalArgs, generator_threads: u32, interrupted: &'a AtomicBool) -> LocalBench<'a> {
+    pub fn new(options: &'a LocalArgs, generator_threads: u32, interrupted: &'a AtomicBool) -> LocalBench<'a> {
         let beside_this_program = std::env::current_exe().ok().map(|path| path.with_file_name("falconer")).filter(|path| path.is_file());
         let binary = options.falconer.clone().or(beside_this_program).unwrap_or_else(|| "falconer".into());
         let mut machine = CpuTopology::of_this_machine();
@@ -65,48 +73,88 @@ impl<'a> LocalBench<'a> {
             0 => (all.clone(), all),
             count => (all[..count].to_vec(), all[count..].to_vec()),
         };
-        let cpus = server_cpus.len().min(machine.time);
-        LocalBench { binary, dir: options.dir.clone(), server_cpus, generator_cpus, cpus, interrupted }
+        let cpus = match options.restart {
+            Some(_) => options.server_cpus.map_or(machine.time, |cpus| cpus as usize),
+            None => (server_cpus.len().min(machine.time) / options.ensemble.unwrap_or(1) as usize).max(1),
+        };
+        LocalBench { binary, options, server_cpus, generator_cpus, cpus, is_changed: Cell::new(false), interrupted }
+    }
+
+    /// Returns whether the figures of a run come from several servers, or from other machines.
+    pub(crate) fn is_ensemble(&self) -> bool {
+        self.options.ensemble.is_some() || self.options.restart.is_some()
     }
 
     /// Describes the machine of a run, and how it was divided.
     pub fn describe(&self, report: &Report) -> String {
         let header = &report.header;
+        if self.options.restart.is_some() {
+            return format!("Servers: {}, taken to have {} CPUs each.", header.servers.join(", "), self.cpus);
+        }
+        let ensemble = self.options.ensemble.map_or(String::new(), |count| format!(" An ensemble of {count} servers on one disk."));
         let cpus = match self.server_cpus == self.generator_cpus {
             true => format!("CPUs: {}, shared by the server and the generator", self.cpus),
             false => format!("CPUs: {} for the server, {} for the generator", self.cpus, self.generator_cpus.len()),
         };
-        format!("{}, Linux {}. {cpus}. Load average: {}.", header.cpu, header.kernel, header.load_average)
+        format!("{}, Linux {}. {cpus}. Load average: {}.{ensemble}", header.cpu, header.kernel, header.load_average)
     }
 
-    /// Starts a server with `settings` as its profile, and waits until it serves clients.
+    /// Starts the servers with `settings` as their profile, and waits until they serve clients.
     pub fn start(&self, settings: &Settings) -> Result<LocalServer, PlanError> {
-        let dir = self.dir.join(format!("falconer-loadgen-{}", std::process::id()));
+        let target = TargetArgs { server_pids: Vec::new(), disk: None, ..self.options.target.clone() };
+        if let Some(command) = &self.options.restart {
+            self.check_interrupt()?;
+            self.is_changed.set(!settings.is_empty());
+            restart(command, &profile_text(settings), &target)?;
+            return Ok(LocalServer { target, _processes: None });
+        }
+        let dir = self.options.dir.join(format!("falconer-loadgen-{}", std::process::id()));
         let unusable = |error| PlanError::Refused(format!("cannot use {}: {error}", dir.display()));
         fs::create_dir(&dir).map_err(unusable)?;
-        let mut process = ServerProcess { dir: dir.clone(), child: None };
-        let (profile, log) = (dir.join("profile.toml"), dir.join("output"));
-        fs::write(&profile, profile_text(settings)).map_err(unusable)?;
-        let output = File::create(&log).map_err(unusable)?;
+        let mut processes = ServerProcesses { dir: dir.clone(), children: Vec::new() };
+        fs::write(dir.join("profile.toml"), profile_text(settings)).map_err(unusable)?;
+        if let Some(count) = self.options.ensemble {
+            ensemble_config(count).and_then(|text| fs::write(dir.join("ensemble.toml"), text)).map_err(unusable)?;
+        }
+        let logs: Vec<PathBuf> = (1..=self.options.ensemble.unwrap_or(1)).map(|id| dir.join(format!("output-{id}"))).collect();
+        for (index, log) in logs.iter().enumerate() {
+            let output = File::create(log).map_err(unusable)?;
+            let mut command = self.command(&dir, index + 1);
+            command.stdout(output.try_clone().map_err(unusable)?).stderr(output);
+            // Each server has its own CPUs if there are enough.
+            let share = self.server_cpus.len() / logs.len();
+            stay_on(if share == 0 { &self.server_cpus } else { &self.server_cpus[index * share..][..share] })?;
+            processes.children.push(command.spawn().map_err(|error| {
+                PlanError::Refused(format!("cannot run {}: {error}; name the server's binary with --falconer", self.binary.display()))
+            })?);
+        }
+        stay_on(&self.generator_cpus)?;
+        let servers = processes.children.iter_mut().zip(&logs).map(|(child, log)| self.wait_until_serving(child, log));
+        let servers = servers.collect::<Result<_, _>>()?;
+        let server_pids = processes.children.iter().map(Child::id).collect();
+        Ok(LocalServer { target: TargetArgs { servers, server_pids, metrics: Vec::new(), ..target }, _processes: Some(processes) })
+    }
+
+    fn command(&self, dir: &Path, id: usize) -> Command {
         let mut command = Command::new(&self.binary);
-        command.args(["serve", "--client-port", "0", "--profile"]).arg(profile).arg("--data-dir").arg(dir.join("data"));
-        command.env_remove("FALCONER_RUNTIME").stdin(Stdio::null()).stdout(output.try_clone().map_err(unusable)?).stderr(output);
+        command.args(["serve", "--client-port", "0", "--profile"]).arg(dir.join("profile.toml"));
+        command.arg("--data-dir").arg(dir.join(format!("data-{id}"))).env_remove("FALCONER_RUNTIME").stdin(Stdio::null());
+        if self.options.ensemble.is_some() {
+            command.arg(dir.join("ensemble.toml")).args(["--id", &id.to_string()]);
+        }
         die_with_parent(&mut command);
         // Ctrl-C must not stop the server before the run has ended.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        stay_on(&self.server_cpus)?;
-        let child = command.spawn().map_err(|error| {
-            PlanError::Refused(format!("cannot run {}: {error}; name the server's binary with --falconer", self.binary.display()))
-        });
-        let child = process.child.insert(child?);
-        stay_on(&self.generator_cpus)?;
+        command
+    }
+
+    fn wait_until_serving(&self, child: &mut Child, log: &Path) -> Result<Server, PlanError> {
         let begin = Instant::now();
         loop {
             let has_exited = !matches!(child.try_wait(), Ok(None));
-            let output = fs::read_to_string(&log).map_err(unusable)?;
+            let output = fs::read_to_string(log).map_err(|error| PlanError::Refused(format!("cannot read {}: {error}", log.display())))?;
             if let Some(server) = served_address(&output) {
-                let target = TargetArgs { servers: vec![server], server_pids: vec![child.id()], ..TargetArgs::defaults() };
-                return Ok(LocalServer { target, _process: process });
+                return Ok(server);
             }
             self.check_interrupt()?;
             if has_exited || begin.elapsed() > START_TIMEOUT {
@@ -119,6 +167,9 @@ impl<'a> LocalBench<'a> {
 
     /// Fails if the server has no setting `key`. A value that it rejects fails only the trial of that value.
     pub fn check_key(&self, key: &str, value: &toml::Value) -> Result<(), PlanError> {
+        if self.options.restart.is_some() {
+            return Ok(());
+        }
         match self.start(&Settings::from([(key.into(), value.clone())])) {
             Err(PlanError::ServerStart(output)) => match output.split_once("unknown key ") {
                 Some((_, key_and_hint)) => Err(PlanError::Refused(format!("--try: unknown setting {key_and_hint}"))),
@@ -140,7 +191,7 @@ impl<'a> LocalBench<'a> {
         load: &LoadArgs,
         schedule: Option<Schedule>,
     ) -> Result<Report, PlanError> {
-        let plan = RunPlan { target: &server.target, spec, load, schedule, actions: &[], responsive_servers: Vec::new(), start_at: None };
+        let plan = RunPlan { schedule, ..RunPlan::new(&server.target, spec, load) };
         let report = run_once(name, &plan, &mut ProgressDisplay::new(false), self.interrupted);
         self.check_interrupt()?;
         match report? {
@@ -150,27 +201,69 @@ impl<'a> LocalBench<'a> {
     }
 }
 
+impl Drop for LocalBench<'_> {
+    fn drop(&mut self) {
+        if let Some(command) = self.options.restart.as_ref().filter(|_| self.is_changed.get())
+            && let Err(error) = restart(command, "", &self.options.target)
+        {
+            crate::output::warn(format_args!("cannot return the servers to the default settings: {error}"));
+        }
+    }
+}
+
+/// Checks the options of `command`, and returns them with the workloads. A trace runs at the maximum speed unless it is given a rate.
+pub(crate) fn bench_load(
+    command: &str,
+    local: &LocalArgs,
+    load: &LoadArgs,
+    names: &[String],
+) -> Result<(LoadArgs, Vec<(String, WorkloadSpec)>), PlanError> {
+    load.reject_run_control(command).map_err(PlanError::Refused)?;
+    if !load.generators.is_empty() && local.restart.is_none() {
+        return Err(PlanError::Refused(format!(
+            "--generators needs --restart: the servers that `{command}` starts listen only on loopback"
+        )));
+    }
+    let mut load = LoadArgs { speed: Some(Speed::Max), ..load.clone() };
+    // The default number of threads follows the machine, and a copy cannot use several.
+    if names.iter().any(|name| TraceFile::is_compressed(name.as_ref())) {
+        load.threads = load.threads.min(load.copies);
+    }
+    let workloads = names.iter().map(|name| spec_of(name, &load)).collect::<Result<_, _>>()?;
+    Ok((load, workloads))
+}
+
+/// Returns the configuration of an ensemble on free loopback ports. It allows `mntr`, which tells the servers' figures apart.
+fn ensemble_config(count: u32) -> std::io::Result<String> {
+    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
+    let mut text = "[admin]\nport = 0\nfour_letter_words = \"srvr,mntr\"\n".to_string();
+    for (listener, id) in listeners.iter().zip(1..) {
+        text += &format!("[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {}\n", listener.local_addr()?.port());
+    }
+    Ok(text)
+}
+
 /// Finds the client address in a server's output.
 fn served_address(output: &str) -> Option<Server> {
     let (line, _) = output.split_once(SERVING)?.1.split_once('\n')?;
     line.split([' ', ',']).next()?.parse().ok()
 }
 
-/// A running server.
+/// A running server or ensemble.
 pub struct LocalServer {
     target: TargetArgs,
-    _process: ServerProcess,
+    _processes: Option<ServerProcesses>,
 }
 
-/// Kills the server and deletes its directory when dropped.
-struct ServerProcess {
+/// Kills the servers and deletes their directory when dropped.
+struct ServerProcesses {
     dir: PathBuf,
-    child: Option<Child>,
+    children: Vec<Child>,
 }
 
-impl Drop for ServerProcess {
+impl Drop for ServerProcesses {
     fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
+        for child in &mut self.children {
             // These fail only if the server has already exited.
             let _ = child.kill().and_then(|()| child.wait());
         }

@@ -6,6 +6,8 @@
 //!                        report <── meter, tally <───────────── connection, session + workload (requests, checks)
 //! ```
 //!
+//! `record` and `import` write a `trace`, which a plan replays like any workload. With `generators`, each host runs its plan as a `job`.
+//!
 //! Exit status: 0 if every response was correct, 1 if one was wrong, 2 if the run could not be performed, 3 if a condition failed. All test
 //! nodes are created under the root node (`--root`).
 
@@ -20,18 +22,26 @@ mod clock;
 mod connection;
 mod control;
 mod coordinator;
+mod description;
 mod failure;
 mod gates;
+mod generators;
+mod import;
+mod job;
 mod knee;
 mod knob;
 mod local;
 mod meter;
 mod operation;
 mod output;
+mod pace;
 mod plan;
 mod process;
 mod progress;
+mod record;
 mod report;
+mod restart;
+mod results;
 mod run;
 mod scale;
 mod security;
@@ -42,6 +52,8 @@ mod significance;
 mod spec;
 mod stage;
 mod stats;
+mod template;
+mod trace;
 mod tune;
 mod unused_flags;
 mod worker;
@@ -91,6 +103,10 @@ fn run_command() -> ExitCode {
     }
     let result = match &arguments.command {
         None => run(&arguments.run, &interrupted).map(|report| (report, &arguments.run.output)),
+        Some(Command::Replay(options)) => replay(options, &interrupted).map(|report| (report, &options.output)),
+        Some(Command::Record(options)) => return exit_code(record::record(options, &interrupted).map_err(PlanError::Refused)),
+        Some(Command::Import(options)) => return exit_code(import::import(options, &interrupted).map_err(PlanError::Refused)),
+        Some(Command::Worker) => return ExitCode::from(if job::serve(&interrupted) { 0 } else { 2 }),
         Some(Command::List { workload }) => return list(workload.as_deref()),
         Some(Command::Man { directory }) => return exit_code(write_man_pages(directory)),
         Some(Command::Compare(options)) => return compare(options, &interrupted),
@@ -184,20 +200,18 @@ fn list(workload: Option<&str>) -> ExitCode {
     }
 }
 
+/// Like a plain run, but never takes its file for anything else than a trace.
+fn replay(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
+    trace::TraceReader::open(Path::new(options.workload.as_deref().unwrap_or_default())).map_err(PlanError::Refused)?;
+    run(options, interrupted)
+}
+
 fn run(options: &RunArgs, interrupted: &AtomicBool) -> Result<Report, PlanError> {
     let load = &options.load;
     let (name, spec) = spec_of(options.workload.as_deref().unwrap_or("mixed"), load)?;
     let actions = load.actions(None).map_err(PlanError::Refused)?;
     let mut live = ProgressDisplay::new(!options.output.quiet && !options.output.json);
-    let plan = RunPlan {
-        target: &options.target,
-        spec: &spec,
-        load,
-        schedule: load.schedule(),
-        actions: &actions,
-        responsive_servers: Vec::new(),
-        start_at: options.start_at,
-    };
+    let plan = RunPlan { actions: &actions, start_at: options.start_at, ..RunPlan::new(&options.target, &spec, load) };
     measure(&name, plan, &mut live, interrupted)
 }
 
@@ -272,16 +286,8 @@ fn compare_sides(options: &args::CompareArgs, live: &mut ProgressDisplay, interr
             let (side, reports) = (&options.sides[at], &mut sides[at]);
             let (servers, server_pids) = (side.servers.clone(), side.pid.into_iter().collect());
             let target = args::TargetArgs { servers, server_pids, ..options.target.clone() };
-            let (schedule, actions) = (options.load.schedule(), options.load.actions(Some(&side.name)).map_err(PlanError::Refused)?);
-            let plan = RunPlan {
-                target: &target,
-                spec: &spec,
-                load: &options.load,
-                schedule,
-                actions: &actions,
-                responsive_servers: Vec::new(),
-                start_at: None,
-            };
+            let actions = options.load.actions(Some(&side.name)).map_err(PlanError::Refused)?;
+            let plan = RunPlan { actions: &actions, ..RunPlan::new(&target, &spec, &options.load) };
             let background = options.during.iter().filter(|during| during.side == side.name);
             let background = background.map(BackgroundCommand::start).collect::<Result<Vec<_>, _>>().map_err(PlanError::Refused)?;
             let report = match measure(&name, plan, live, interrupted) {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Number of 100 ms ticks tracked (one hour).
-const TICKS_MAX: u64 = 36_000;
+/// Number of 100 ms ticks tracked (one day). Later operations count in one further tick.
+const TICKS_MAX: u64 = 864_000;
 
 /// The current phase of a run. It only advances.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Debug)]
@@ -187,14 +187,11 @@ impl Meter {
         if (self.from_ns..self.to_ns).contains(&now_ns) {
             self.now.latencies.saturating_record(response_ns);
             self.shared.note_reply(now_ns);
-            let tick = (now_ns - self.from_ns) / TICK_NS;
-            if tick < TICKS_MAX {
-                let tick = tick as usize;
-                if self.tally.ticks.len() <= tick {
-                    self.tally.ticks.resize(tick + 1, 0);
-                }
-                self.tally.ticks[tick] += 1;
+            let tick = ((now_ns - self.from_ns) / TICK_NS).min(TICKS_MAX) as usize;
+            if self.tally.ticks.len() <= tick {
+                self.tally.ticks.resize(tick + 1, 0);
             }
+            self.tally.ticks[tick] += 1;
         }
         let judged_ns = if self.open_loop { timing.due_ns } else { now_ns };
         if (self.from_ns..self.to_ns).contains(&judged_ns) && self.tally.count() < self.ops_max {

@@ -4,12 +4,11 @@
 //! `divided / n + repeated`, because shards share the requests but each of them reads every commit.
 
 use crate::args::{LoadArgs, ScaleArgs};
-use crate::local::{LocalBench, Settings};
+use crate::local::{LocalBench, Settings, bench_load};
 use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
-use crate::report::{Report, SATURATED_PERCENT, one_line, si, us_text};
-use crate::run::spec_of;
+use crate::report::{Report, SATURATED_PERCENT, ThreadCpu, one_line, si, us_text};
 use crate::stage::{STAGES, Stage};
 use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
@@ -120,12 +119,27 @@ fn settings(shards: u32) -> Settings {
     pairs.into_iter().map(|(key, value)| (key.into(), value)).collect()
 }
 
+/// Replaces the threads of a report by those of the server that limits an ensemble, from that server's own metrics.
+fn keep_busiest_server(report: &mut Report) -> Result<(), PlanError> {
+    let busiest = report.server_utilization.iter().max_by(|a, b| a.busy_percent.total_cmp(&b.busy_percent));
+    let busiest =
+        busiest.ok_or_else(|| PlanError::Refused("the servers report no load per thread; allow mntr or give --metrics".into()))?;
+    let threads = report.server_utilization.iter().filter(|thread| thread.server == busiest.server).map(|thread| ThreadCpu {
+        name: thread.name.clone(),
+        cpu_us_per_op: thread.busy_percent * 1e4 / report.ops_per_s,
+        cpu_percent: thread.busy_percent,
+    });
+    report.server_threads = threads.collect();
+    report.server_threads.sort_by(|a, b| b.cpu_percent.total_cmp(&a.cpu_percent));
+    report.server_cpu_percent = Some(report.server_threads.iter().map(|thread| thread.cpu_percent).sum());
+    Ok(())
+}
+
 /// Runs the command and prints its report.
 pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
-    options.load.reject_run_control("scale").map_err(PlanError::Refused)?;
-    // Every run has its own server, so there is no need to delete the nodes.
-    let load = LoadArgs { keep: true, ..options.load.clone() };
-    let workloads = options.workloads.iter().map(|name| spec_of(name, &load)).collect::<Result<Vec<_>, _>>()?;
+    let (load, workloads) = bench_load("scale", &options.local, &options.load, &options.workloads)?;
+    // A run on its own servers has no need to delete its nodes.
+    let load = LoadArgs { keep: options.local.restart.is_none(), ..load };
     let (bench, mut live) = (LocalBench::new(&options.local, load.threads, interrupted), ProgressDisplay::new(true));
     let mut counts = if options.shards.is_empty() { default_shards(bench.cpus) } else { options.shards.clone() };
     counts.sort_unstable();
@@ -134,9 +148,12 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
         let mut runs = vec![Vec::new(); counts.len()];
         live.with_bar("runs", u64::from(options.rounds) * counts.len() as u64, |live| {
             for (at, shards) in (0..options.rounds).flat_map(|_| counts.iter().enumerate()) {
-                let report = bench.run(&bench.start(&settings(*shards))?, workload, &load, None)?;
+                let mut report = bench.run(&bench.start(&settings(*shards))?, workload, &load, None)?;
                 if report.ops == 0 {
                     return Err(PlanError::Refused(format!("the workload {} completed no operations", workload.0)));
+                }
+                if bench.is_ensemble() {
+                    keep_busiest_server(&mut report)?;
                 }
                 live.note(&format!("shards {shards}, {}", one_line(&report)));
                 live.advance(1);
@@ -154,8 +171,16 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
             ));
         }
         let (name, spec) = workload;
-        print_line(format_args!("\n## {name}: {} connections x {} outstanding, {}\n", spec.connections, spec.outstanding, spec.size));
+        let shape = if spec.trace.is_some() {
+            format!(", --copies {}", load.copies)
+        } else {
+            format!(" x {} outstanding, {}", spec.outstanding, spec.size)
+        };
+        print_line(format_args!("\n## {name}: {} connections{shape}\n", spec.connections));
         print(tables(&points, bench.cpus));
+    }
+    if bench.is_ensemble() {
+        print_line("\nThe CPU times are those of the busiest server, as its own metrics report them, per operation of the whole ensemble.");
     }
     print_line("\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.");
     print_line(

@@ -12,6 +12,13 @@ pub struct Server {
     pub host: String,
 }
 
+impl Server {
+    /// Returns `HOST:PORT` with the name that was given.
+    pub(crate) fn name(&self) -> String {
+        if self.host.contains(':') { self.address.to_string() } else { format!("{}:{}", self.host, self.address.port()) }
+    }
+}
+
 impl FromStr for Server {
     type Err = String;
 

@@ -3,9 +3,14 @@
 
 use crate::acl::{AclEntrySpec, EncodedAcl};
 use crate::content::SizeDistribution;
+use crate::description::{NodeSpec, TaskSpec};
 use crate::stats::Op;
+use crate::trace::TraceFile;
 use serde::Deserialize;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// The default limit on the requests in flight of one replayed session.
+const REPLAY_OUTSTANDING: u32 = 1000;
 
 /// An operation type in a mix.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
@@ -133,6 +138,12 @@ pub enum Recipe {
     Feed,
     /// Inserts into replicated ClickHouse tables.
     Insert,
+    /// Runs the tasks of the file.
+    #[serde(skip)]
+    Described,
+    /// Replays a trace.
+    #[serde(skip)]
+    Replay,
 }
 
 /// Number of watches of each kind that every connection of a mix maintains.
@@ -202,6 +213,14 @@ pub struct WorkloadSpec {
     pub depth: u32,
     /// Number of further sessions that each watch a path that never changes.
     pub idle_watchers: u32,
+    /// The tree and the tasks of a described workload.
+    pub node: Vec<NodeSpec>,
+    pub task: Vec<TaskSpec>,
+    /// The file of a workload that is not built in.
+    #[serde(skip)]
+    pub file: Option<PathBuf>,
+    #[serde(skip)]
+    pub trace: Option<TraceFile>,
 }
 
 impl Default for WorkloadSpec {
@@ -229,6 +248,10 @@ impl Default for WorkloadSpec {
             catch_up: false,
             depth: 0,
             idle_watchers: 0,
+            node: Vec::new(),
+            task: Vec::new(),
+            file: None,
+            trace: None,
         }
     }
 }
@@ -266,6 +289,7 @@ const BUILT_IN: &[(&str, &str)] = built_in_names![
     "raftkeeper-create"
     "raftkeeper-mixed"
     "clickhouse-insert"
+    "clickhouse-described"
     "clickhouse-write"
     "clickhouse-churn"
     "clickhouse-read"
@@ -289,7 +313,7 @@ impl WorkloadSpec {
         BUILT_IN.iter().find(|(known, _)| *known == word).map(|(_, text)| *text)
     }
 
-    /// Loads a built-in workload or a TOML file. Returns its short name and definition.
+    /// Loads a built-in workload, a TOML file or a trace. Returns its short name and definition.
     pub fn find(word: &str) -> Result<(String, WorkloadSpec), String> {
         if let Some(text) = WorkloadSpec::text(word) {
             return Ok((word.into(), WorkloadSpec::parse(text).expect("the built-in workloads are valid")));
@@ -298,14 +322,24 @@ impl WorkloadSpec {
         if !path.is_file() {
             return Err(format!("no workload or file named {word:?}; run `falconer-loadgen list` to see the workloads"));
         }
-        let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {word}: {error}"))?;
-        let spec = WorkloadSpec::parse(&text).map_err(|error| format!("{word}: {error}"))?;
+        let spec = if TraceFile::is_compressed(path) {
+            let trace = Some(TraceFile::open(path)?);
+            WorkloadSpec { recipe: Recipe::Replay, outstanding: REPLAY_OUTSTANDING, trace, ..WorkloadSpec::default() }
+        } else {
+            let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {word}: {error}"))?;
+            WorkloadSpec::parse(&text).map_err(|error| format!("{word}: {error}"))?
+        };
         let name = path.file_stem().map_or(word.into(), |stem| stem.to_string_lossy().into_owned());
-        Ok((name, spec))
+        Ok((name, WorkloadSpec { file: Some(path.into()), ..spec }))
     }
 
     fn parse(text: &str) -> Result<WorkloadSpec, String> {
-        toml::from_str(text).map_err(|error| error.to_string())
+        let spec: WorkloadSpec = toml::from_str(text).map_err(|error| error.to_string())?;
+        match spec.recipe {
+            _ if spec.task.is_empty() && spec.node.is_empty() => Ok(spec),
+            Recipe::Mix if spec.operation.is_empty() => Ok(WorkloadSpec { recipe: Recipe::Described, ..spec }),
+            _ => Err("`node` and `task` cannot be combined with `recipe` or `operation`".into()),
+        }
     }
 
     /// Checks that the settings are in range and consistent.
@@ -357,8 +391,35 @@ impl WorkloadSpec {
             Recipe::Insert => {
                 in_range("tables (connections times outstanding)", self.connections.saturating_mul(self.outstanding), 1, 10_000)
             }
-            Recipe::Discovery | Recipe::Idle | Recipe::Lock | Recipe::Queue | Recipe::Registry | Recipe::Storm => Ok(()),
+            Recipe::Described => {
+                in_range("actors (connections times outstanding)", self.actors(), 1, 1_000_000)?;
+                self.validate_tasks()
+            }
+            Recipe::Discovery | Recipe::Idle | Recipe::Lock | Recipe::Queue | Recipe::Registry | Recipe::Storm | Recipe::Replay => Ok(()),
         }
+    }
+
+    pub(crate) fn actors(&self) -> u32 {
+        self.connections.saturating_mul(self.outstanding)
+    }
+
+    /// Returns the size of the largest data of a described workload.
+    pub(crate) fn data_bytes_max(&self) -> usize {
+        let written = self.task.iter().flat_map(|task| &task.steps).flat_map(|step| step.ops()).map(|op| &op.size);
+        written.chain(self.node.iter().map(|node| &node.size)).flatten().map(SizeDistribution::max).fold(self.size.max(), usize::max)
+    }
+
+    fn validate_tasks(&self) -> Result<(), String> {
+        let usual = WorkloadSpec::default();
+        let has_keys = self.keys > 0 || self.population > 0 || self.keys_per_directory != usual.keys_per_directory;
+        if has_keys || self.name != usual.name || self.pick != usual.pick || !self.acl.is_empty() {
+            return Err("keys, keys-per-directory, population, name, pick and acl do not apply to a workload with tasks".into());
+        }
+        if !(1..=u64::from(u32::MAX)).contains(&self.task.iter().map(|task| u64::from(task.weight)).sum()) {
+            return Err(format!("the weights of the tasks must add up to between 1 and {}", u32::MAX));
+        }
+        self.node.iter().try_for_each(|node| node.validate(self.actors()))?;
+        self.task.iter().zip(1..).try_for_each(|(task, number)| task.validate().map_err(|why| format!("task {number}: {why}")))
     }
 
     /// Checks that each of `threads` has enough keys and connections, so that no change triggers two watches of one connection.

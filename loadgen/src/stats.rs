@@ -110,6 +110,8 @@ pub enum ViolationKind {
     Exclusion,
     /// An unexpected connection loss.
     Connection,
+    /// A replayed result that differs from the recorded one.
+    Recording,
 }
 
 /// An incorrect response, with a message.
@@ -122,6 +124,30 @@ pub struct Violation {
 impl Violation {
     pub fn new(kind: ViolationKind, text: impl Into<String>) -> Violation {
         Violation { kind, text: text.into() }
+    }
+}
+
+/// How the results of a replay compare with the recording.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Comparison {
+    pub compared: u64,
+    pub different: u64,
+    pub examples: Vec<String>,
+}
+
+impl Comparison {
+    /// Counts one request, with the description of its difference if it has one.
+    pub(crate) fn count(&mut self, difference: Option<String>) {
+        self.compared += 1;
+        self.different += u64::from(difference.is_some());
+        self.examples.extend(difference.filter(|_| self.examples.len() < EXAMPLES_MAX));
+    }
+
+    pub(crate) fn add(&mut self, other: &Comparison) {
+        self.compared += other.compared;
+        self.different += other.different;
+        self.examples.extend(other.examples.iter().cloned());
+        self.examples.truncate(EXAMPLES_MAX);
     }
 }
 
@@ -184,6 +210,7 @@ pub struct Tally {
     pub codes: BTreeMap<i32, u64>,
     pub misses: BTreeMap<ViolationKind, u64>,
     pub examples: Vec<String>,
+    pub comparison: Comparison,
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
@@ -206,6 +233,7 @@ impl Tally {
             codes: BTreeMap::new(),
             misses: BTreeMap::new(),
             examples: Vec::new(),
+            comparison: Comparison::default(),
             disconnects: 0,
             expiries: 0,
             events: 0,
@@ -253,6 +281,7 @@ impl Tally {
         }
         self.lag.add(&other.lag).expect("same bounds");
         self.add_violations(other);
+        self.comparison.add(&other.comparison);
         self.unsent += other.unsent;
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;

@@ -3,16 +3,15 @@
 //! The search changes one setting at a time and keeps each change that helps. It is biased towards lucky runs, so it only nominates a
 //! candidate. New rounds, which alternate between the candidate and the default, decide whether the gain exceeds the noise.
 
-use crate::args::{LoadArgs, TuneArgs};
+use crate::args::TuneArgs;
 use crate::arrivals::{RateStep, Schedule};
 use crate::knee;
 use crate::knob::Knob;
-use crate::local::{LocalBench, Settings, profile_text};
+use crate::local::{LocalBench, Settings, bench_load, profile_text};
 use crate::output::{print, print_line};
 use crate::plan::PlanError;
 use crate::progress::ProgressDisplay;
 use crate::report::si;
-use crate::run::spec_of;
 use crate::significance::Ratio;
 use falconer_host::table::markdown_table;
 use std::sync::atomic::AtomicBool;
@@ -125,9 +124,8 @@ fn generator_is_bottleneck(invalid_runs: u32, runs: u32) -> PlanError {
 
 /// Runs the command: prints the report and writes the profile.
 pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanError> {
-    let load: &LoadArgs = &options.load;
-    load.reject_run_control("tune").map_err(PlanError::Refused)?;
-    let workload = spec_of(&options.workload, load)?;
+    let (load, mut workloads) = bench_load("tune", &options.local, &options.load, std::slice::from_ref(&options.workload))?;
+    let (load, workload) = (&load, workloads.remove(0));
     if options.output.is_dir() || options.output.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && !dir.is_dir()) {
         return Err(PlanError::Refused(format!("--output {}: expected a file in an existing directory", options.output.display())));
     }
@@ -153,7 +151,7 @@ pub fn tune(options: &TuneArgs, interrupted: &AtomicBool) -> Result<(), PlanErro
     let mut measure = |settings: &Settings, round: u32| {
         let server = bench.start(settings)?;
         let at_rate = |rate: f64| {
-            if rate < reference.map_or(RUN_OPS_MIN / load.duration.as_secs_f64(), |reference| reference / 4.0) {
+            if rate < reference.map_or(RUN_OPS_MIN / load.duration().as_secs_f64(), |reference| reference / 4.0) {
                 return Err(PlanError::NoRate { rate, why: String::new() });
             }
             let schedule = Schedule { steps: vec![RateStep { rate, length: None }], arrivals: load.arrivals };

@@ -1,5 +1,6 @@
 //! Finds the flags that a command accepts but cannot use. Earlier releases accepted them, so they cause a warning and not an error.
 
+use crate::trace::TraceFile;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
@@ -15,12 +16,39 @@ enum Condition {
     /// None of these flags is given.
     Without(&'static [&'static str]),
     With(&'static str),
+    /// Every workload is a trace, or none is.
+    Trace(bool),
+    /// No operation waits for its time.
+    Unpaced,
 }
 
-const REPORTING: &[&str] = &["", "merge", "fill", "clean"];
-const RULES: [Rule; 7] = [
-    Rule { commands: &["", "compare"], flags: &["arrivals", "spin"], condition: Condition::Without(&["rate", "find_max"]) },
-    Rule { commands: &["", "compare"], flags: &["duration"], condition: Condition::With("ops") },
+const REPORTING: &[&str] = &["", "replay", "merge", "fill", "clean"];
+const RESTARTED_ONLY: &[&str] = &["servers", "metrics", "sasl", "force", "tls_ca", "tls_cert", "tls_key", "tls_password", "client_config"];
+const LOADING: &[&str] = &["", "replay", "compare", "tune", "scale"];
+/// The flags that shape what a trace has recorded.
+pub(crate) const NOT_FOR_TRACES: &[&str] = &[
+    "connections",
+    "size",
+    "keys",
+    "population",
+    "consumers",
+    "depth",
+    "idle_watchers",
+    "read_percent",
+    "arrivals",
+    "seed",
+    "skip_final_check",
+];
+const RULES: [Rule; 14] = [
+    Rule { commands: LOADING, flags: NOT_FOR_TRACES, condition: Condition::Trace(true) },
+    Rule { commands: LOADING, flags: &["speed", "copies"], condition: Condition::Trace(false) },
+    Rule { commands: LOADING, flags: &["launch"], condition: Condition::Without(&["generators"]) },
+    Rule { commands: &["tune", "scale"], flags: &["falconer", "dir"], condition: Condition::With("restart") },
+    Rule { commands: &["tune", "scale"], flags: &["server_pids", "disk"], condition: Condition::Always },
+    Rule { commands: &["tune", "scale"], flags: RESTARTED_ONLY, condition: Condition::Without(&["restart"]) },
+    Rule { commands: &["", "replay", "compare"], flags: &["spin"], condition: Condition::Unpaced },
+    Rule { commands: &["", "compare"], flags: &["arrivals"], condition: Condition::Without(&["rate", "find_max"]) },
+    Rule { commands: &["", "replay", "compare"], flags: &["duration"], condition: Condition::With("ops") },
     Rule { commands: REPORTING, flags: &["tolerance"], condition: Condition::Without(&["baseline"]) },
     Rule { commands: REPORTING, flags: &["quiet"], condition: Condition::With("json") },
     Rule { commands: &["compare"], flags: &["servers", "server_pids"], condition: Condition::Always },
@@ -39,6 +67,9 @@ pub fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
     let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
     let flag =
         |id: &&str| format!("--{}", command.get_arguments().find(|arg| arg.get_id() == id).and_then(clap::Arg::get_long).unwrap_or(id));
+    let words = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+    let traces: Vec<bool> = words("workload").chain(words("workloads")).map(|word| TraceFile::is_compressed(word.as_ref())).collect();
+    let has_trace = name == "replay" || traces.contains(&true);
     let mut warnings = Vec::new();
     for rule in RULES.iter().filter(|rule| rule.commands.contains(&name)) {
         let reason = match &rule.condition {
@@ -47,6 +78,10 @@ pub fn warnings(program: &clap::Command, matches: &ArgMatches) -> Vec<String> {
                 format!("without {}", ids.iter().map(flag).collect::<Vec<_>>().join(" or "))
             }
             Condition::With(id) if is_given(id) => format!("with {}", flag(id)),
+            Condition::Trace(true) if has_trace && !traces.contains(&false) => "on a trace".into(),
+            Condition::Trace(false) if !has_trace => "without a trace".into(),
+            Condition::Unpaced if !has_trace && !["rate", "find_max"].iter().any(is_given) => "without --rate or --find-max".into(),
+            Condition::Unpaced if words("speed").any(|speed| speed == "max") => "with --speed max".into(),
             _ => continue,
         };
         warnings.extend(rule.flags.iter().copied().filter(is_given).map(|id| format!("{} has no effect {reason}", flag(&id))));
@@ -71,9 +106,18 @@ mod tests {
             ("tune --goal p99<1s --spin", ""),
             ("merge a b -q --json", "--quiet has no effect with --json"),
             ("fill --tolerance 5", "--tolerance has no effect without --baseline"),
+            ("read --copies 2 --launch x", "--copies has no effect without a trace; --launch has no effect without --generators"),
+            ("replay TRACE --copies 2 --spin -o 1 --generators a --launch x", ""),
+            ("replay TRACE -c 2 --speed max --spin", "--connections has no effect on a trace; --spin has no effect with --speed max"),
+            ("compare a=127.0.0.1:1 b=127.0.0.1:2 --workload TRACE --seed 2", "--seed has no effect on a trace"),
+            ("scale read TRACE -c 2 --copies 2", ""),
+            ("scale --server 127.0.0.1:1 --ensemble 3", "--server has no effect without --restart"),
+            ("tune --goal p99<1s --server 127.0.0.1:1 --restart x --dir y", "--dir has no effect with --restart"),
             ("clean --force", "--force has no effect on `clean`"),
         ] {
-            let matches = Arguments::command().get_matches_from(["x"].into_iter().chain(line.split(' ')));
+            let trace = concat!(env!("CARGO_MANIFEST_DIR"), "/../benches/traces/curator.trace");
+            let words = line.split(' ').map(|word| if word == "TRACE" { trace } else { word });
+            let matches = Arguments::command().get_matches_from(["x"].into_iter().chain(words));
             assert_eq!(warnings(&Arguments::command(), &matches).join("; "), expected);
         }
     }

@@ -36,8 +36,10 @@ const TIMER: Token = Token(usize::MAX - 1);
 pub struct WorkerSettings {
     pub servers: Vec<Server>,
     pub security: Security,
-    /// Global number of this worker's first connection. Connection n uses server n modulo the number of servers.
+    /// Global number of this worker's first connection.
     pub first_number: u32,
+    /// The servers take turns, each with this many consecutive connections.
+    pub connections_per_server: u32,
     pub connections: usize,
     /// Number of connections at the end that start no operations, but only receive.
     pub passive: usize,
@@ -102,6 +104,8 @@ pub struct Worker<W: Workload> {
     /// Time at which all connections are next dropped.
     next_herd_ns: u64,
     pace: Option<ArrivalGenerator>,
+    /// The time of the next operation of a workload with its own schedule.
+    own_due_ns: Option<u64>,
     /// Due times of operations waiting for a connection with spare capacity.
     backlog: VecDeque<u64>,
     /// The connection that gets the next scheduled operation.
@@ -118,7 +122,7 @@ impl<W: Workload> Worker<W> {
         let poll = Poll::new()?;
         let timer = Timer::new(poll.registry(), TIMER)?;
         let open_loop = settings.schedule.is_some();
-        let (part, parts) = settings.part;
+        let ((part, parts), schedule) = (settings.part, settings.schedule.clone().filter(|_| !W::HAS_OWN_SCHEDULE));
         Ok(Worker {
             workload,
             meter: Meter::new(settings.servers.len(), open_loop, settings.ops_max, shared.clone()),
@@ -132,7 +136,8 @@ impl<W: Workload> Worker<W> {
             finished: false,
             drain_deadline_ns: u64::MAX,
             next_herd_ns: u64::MAX,
-            pace: settings.schedule.clone().map(|schedule| ArrivalGenerator::new(schedule, part, parts, settings.seed)),
+            pace: schedule.map(|schedule| ArrivalGenerator::new(schedule, part, parts, settings.seed)),
+            own_due_ns: None,
             backlog: VecDeque::new(),
             next_link: 0,
             dirty: Vec::new(),
@@ -176,7 +181,11 @@ impl<W: Workload> Worker<W> {
             }
             let now_ns = now_ns();
             self.follow_phase(now_ns)?;
-            self.begin_due(now_ns);
+            if W::HAS_OWN_SCHEDULE {
+                self.begin_own_due(now_ns)
+            } else {
+                self.begin_due(now_ns)
+            }
             if now_ns >= self.next_herd_ns {
                 self.next_herd_ns += self.settings.herd_ns;
                 self.drop_all()?;
@@ -201,8 +210,9 @@ impl<W: Workload> Worker<W> {
 
     /// Returns the poll timeout, and arms the timer if an operation is due sooner.
     fn time_to_sleep(&mut self) -> Result<Duration, WorkerError> {
-        let Some(pace) = &self.pace else { return Ok(Duration::from_nanos(POLL_TIMEOUT_NS)) };
-        let wait_ns = pace.next_ns().saturating_sub(now_ns());
+        let due_ns = self.pace.as_ref().map(ArrivalGenerator::next_ns).or(self.own_due_ns);
+        let Some(due_ns) = due_ns else { return Ok(Duration::from_nanos(POLL_TIMEOUT_NS)) };
+        let wait_ns = due_ns.saturating_sub(now_ns());
         if wait_ns == 0 || (self.settings.spin && wait_ns < SPIN_NS) {
             return Ok(Duration::ZERO);
         }

@@ -35,6 +35,11 @@ impl Report {
             let offered = format!("{} operations per second were offered", si(offered));
             return Some(self.saturated().map_or_else(|| format!("the server: {offered}"), |resource| format!("{resource}; {offered}")));
         }
+        if self.replay.is_some() {
+            return self
+                .saturated()
+                .or(Some("the trace's dependencies: requests wait for each other (raise --copies for more load)".into()));
+        }
         let (under_way, p50) = (self.under_way, us_text(all.p50_us));
         let threads = match self.request_threads().first() {
             Some(thread) => format!("the busiest server thread, {}, was at {:.0} %", self.thread_label(thread), thread.percent()),

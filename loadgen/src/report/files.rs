@@ -29,6 +29,9 @@ pub fn md(report: &Report) -> String {
     }
     let mut out = format!("{}\n\n    {}\n\n", report.title, report.header.command);
     let _ = writeln!(out, "{:.0} ops/s over {:.1} s, {} errors.\n", report.ops_per_s, report.seconds, report.errors);
+    if let Some(replay) = &report.replay {
+        let _ = writeln!(out, "{replay}. The trace has {}.\n", replay.trace);
+    }
     for why in &report.generator.invalid {
         let _ = writeln!(out, "**INVALID**: {why}\n");
     }

@@ -71,6 +71,9 @@ fn summary(body: &mut String, report: &Report) {
     if let Some(limit) = report.limited_by().filter(|_| report.curve.is_empty() && report.generator.invalid.is_empty()) {
         let _ = write!(body, "<p>Limited by {}.</p>", escape(&limit));
     }
+    if let Some(replay) = &report.replay {
+        let _ = write!(body, "<p>{replay}. The trace has {}.</p>", replay.trace);
+    }
     let invalid = report.generator.invalid.iter().map(|why| format!("This run is invalid: {why}"));
     let wrong = (!report.is_clean()).then(|| format!("{} responses were wrong", report.errors));
     for text in invalid.chain(wrong).chain(report.ended_early.clone()) {

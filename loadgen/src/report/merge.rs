@@ -3,7 +3,7 @@
 //! Counts add up, and latency percentiles come from the sum of the histograms. Per-second percentiles and the longest stall are the worst
 //! of any generator, which bounds the true value from above.
 
-use super::{Report, ThreadCpu};
+use super::{GeneratorStats, Report, ThreadCpu};
 use crate::stats::{Latencies, Op, OpLatencies, Tally, latencies};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -32,6 +32,9 @@ pub struct JointRun {
     /// Response and service times.
     operations: BTreeMap<Op, (Buckets, Buckets)>,
     servers: BTreeMap<String, Buckets>,
+    /// Operations completed in each 100 ms.
+    #[serde(default)]
+    pub ticks: Vec<u32>,
 }
 
 impl JointRun {
@@ -42,13 +45,19 @@ impl JointRun {
             by_server.entry(name.clone()).or_default().extend(buckets(histogram));
         }
         let operations = tally.ops.iter().map(|(op, times)| (*op, (buckets(&times.response), buckets(&times.service)))).collect();
-        JointRun { start_at, roots, operations, servers: by_server }
+        JointRun { start_at, roots, operations, servers: by_server, ticks: tally.ticks.clone() }
     }
 }
 
 /// Merges reports, each given with its file name.
 pub fn merge(reports: &[(String, Report)]) -> Result<Report, String> {
-    let runs = joint_runs(reports)?;
+    check_joint_runs(reports)?;
+    Ok(combine(reports))
+}
+
+/// Merges reports that have histograms and are known to belong together.
+pub fn combine(reports: &[(String, Report)]) -> Report {
+    let runs: Vec<&JointRun> = reports.iter().filter_map(|(_, report)| report.joint.as_ref()).collect();
     let (mut tally, mut servers) = (Tally::new(0), BTreeMap::new());
     for run in &runs {
         for (op, (response, service)) in &run.operations {
@@ -56,6 +65,8 @@ pub fn merge(reports: &[(String, Report)]) -> Result<Report, String> {
             add_buckets(&mut times.response, response);
             add_buckets(&mut times.service, service);
         }
+        tally.ticks.resize(tally.ticks.len().max(run.ticks.len()), 0);
+        tally.ticks.iter_mut().zip(&run.ticks).for_each(|(sum, ops)| *sum += ops);
         run.servers.iter().for_each(|(name, buckets)| add_buckets(servers.entry(name.clone()).or_insert_with(latencies), buckets));
     }
     let names: Vec<String>;
@@ -79,11 +90,11 @@ pub fn merge(reports: &[(String, Report)]) -> Result<Report, String> {
     merged.scenario = workloads.join("+");
     merged.title = format!("{} on {}: {} generators, merged", merged.scenario, names.join(","), roots.len());
     merged.joint = Some(JointRun::new(runs[0].start_at, roots, &tally, &names));
-    Ok(merged)
+    merged
 }
 
 /// Checks that the reports are of different generators that measured the same interval in the same way.
-fn joint_runs(reports: &[(String, Report)]) -> Result<Vec<&JointRun>, String> {
+fn check_joint_runs(reports: &[(String, Report)]) -> Result<(), String> {
     let mut runs: Vec<&JointRun> = Vec::new();
     for (file, report) in reports {
         let run = report.joint.as_ref().ok_or_else(|| format!("{file} has no histograms; run every generator with --start-at"))?;
@@ -104,7 +115,7 @@ fn joint_runs(reports: &[(String, Report)]) -> Result<Vec<&JointRun>, String> {
         }
         runs.push(run);
     }
-    Ok(runs)
+    Ok(())
 }
 
 impl Report {
@@ -143,6 +154,18 @@ impl Report {
         self.disconnects += other.disconnects;
         self.expiries += other.expiries;
         self.events += other.events;
+        self.events_unchecked |= other.events_unchecked;
+        match (&mut self.replay, &other.replay) {
+            (Some(sum), Some(replay)) => sum.results.add(&replay.results),
+            (None, replay) => self.replay = replay.clone(),
+            (Some(_), None) => {}
+        }
+        if other.generator.thread_running_percent >= self.generator.thread_running_percent {
+            // Their CPU time was not taken from the server's machine.
+            self.generator =
+                GeneratorStats { cpu_percent: 0.0, invalid: std::mem::take(&mut self.generator.invalid), ..other.generator.clone() };
+            self.client_cpu_us_per_op = other.client_cpu_us_per_op;
+        }
         self.catch_up_s = [self.catch_up_s, other.catch_up_s].into_iter().flatten().reduce(f64::max);
         other.misses.iter().for_each(|(kind, count)| *self.misses.entry(kind.clone()).or_default() += count);
         other.codes.iter().for_each(|(code, count)| *self.codes.entry(*code).or_default() += count);

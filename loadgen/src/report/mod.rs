@@ -16,14 +16,15 @@ pub use bottleneck::SATURATED_PERCENT;
 pub use files::{csv, curve_rows, hgrm, md};
 pub use header::RunEnvironment;
 pub use html::{compare_html, html};
-pub use merge::{JointRun, merge};
+pub use merge::{JointRun, combine, merge};
 pub use text::{one_line, screen, si, us_text};
 
 use crate::actions::ActionResult;
 use crate::coordinator::{RunMeasurements, SecondStats};
 use crate::process::MonitorSample;
 use crate::server_metrics::ServerMetrics;
-use crate::stats::{Latencies, Op, OpLatencies, Tally};
+use crate::stats::{Comparison, Latencies, Op, OpLatencies, Tally};
+use crate::trace::TraceHeader;
 use serde::{Deserialize, Serialize};
 use server_load::{LogUtilization, ThreadUtilization};
 use std::collections::BTreeMap;
@@ -138,6 +139,20 @@ impl CurvePoint {
     }
 }
 
+/// The trace of a replay, and how the results compare with it.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct ReplaySummary {
+    pub trace: TraceHeader,
+    #[serde(flatten)]
+    pub results: Comparison,
+}
+
+impl std::fmt::Display for ReplaySummary {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} of {} results differ from the recording", self.results.different, self.results.compared)
+    }
+}
+
 /// The results of one run. Optional fields are empty if they do not apply or no server process was given.
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 #[serde(default)]
@@ -164,6 +179,11 @@ pub struct Report {
     pub disconnects: u64,
     pub expiries: u64,
     pub events: u64,
+    /// The workload counts its watch events, but does not predict them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub events_unchecked: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay: Option<ReplaySummary>,
     /// The time that the slowest feed consumer took to receive all changes of the run afterwards.
     pub catch_up_s: Option<f64>,
     pub all: Option<LatencySummary>,
@@ -261,8 +281,6 @@ impl Report {
         // In an open loop, throughput counts operations completed within the phase, while latency covers those due within it.
         let in_rows: u64 = tally.ticks.iter().map(|&ops| u64::from(ops)).sum();
         let ops = if tally.ops.values().all(|times| times.service.is_empty()) { tally.count() } else { in_rows };
-        let server_cpu_ns = measured.after.server_cpu_ns_since(&measured.start);
-        let disk_bytes = measured.after.server_disk_bytes_since(&measured.start);
         let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
         let mut report = Report {
             scenario: scenario.into(),
@@ -284,28 +302,35 @@ impl Report {
             longest_stall_at_s: measured.stall.0,
             actions: measured.actions.clone(),
             client_cpu_us_per_op: per_op(measured.after.own_cpu_ns_since(&measured.start)),
-            server_cpu_us_per_op: server_cpu_ns.and_then(per_op),
-            server_cpu_percent: server_cpu_ns.map(|cpu_ns| cpu_ns as f64 / seconds / 1e7),
-            server_disk_bytes_per_op: disk_bytes.filter(|_| ops > 0).map(|bytes| bytes as f64 / ops as f64),
-            server_disk_bytes_per_s: disk_bytes.filter(|_| seconds > 0.0).map(|bytes| bytes as f64 / seconds),
-            server_figures: metric_pairs(&measured.start, &measured.after),
-            server_rss_before_bytes: measured.before.server_rss_bytes(),
-            server_rss_after_bytes: measured.after.server_rss_bytes(),
             rows: measured.rows.clone(),
             ..Report::default()
         };
         report.set_latencies(tally, &header.servers);
-        let thread = |(name, cpu_ns): (&str, u64)| {
-            Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
-        };
-        report.server_threads = measured.after.server_thread_ns_since(&measured.start).into_iter().filter_map(thread).collect();
-        report.server_utilization = server_load::threads(&report.server_figures);
-        report.server_log = server_load::busiest_log(&report.server_figures);
+        report.set_server_costs(&measured.before, &measured.start, &measured.after);
         report.header = header;
         report.add_stability();
         report.add_generator(measured);
         report.add_extra(measured, extra);
         report
+    }
+
+    /// Sets the servers' figures from samples before the run, and at the start and the end of the measured phase.
+    pub(crate) fn set_server_costs(&mut self, before: &MonitorSample, start: &MonitorSample, after: &MonitorSample) {
+        let (ops, seconds) = (self.ops, self.seconds);
+        let (cpu_ns, disk_bytes) = (after.server_cpu_ns_since(start), after.server_disk_bytes_since(start));
+        let per_op = |cpu_ns: u64| (ops > 0).then(|| cpu_ns as f64 / 1000.0 / ops as f64);
+        let thread = |(name, cpu_ns): (&str, u64)| {
+            Some(ThreadCpu { name: name.into(), cpu_us_per_op: per_op(cpu_ns)?, cpu_percent: cpu_ns as f64 / seconds / 1e7 })
+        };
+        self.server_cpu_us_per_op = cpu_ns.and_then(per_op);
+        self.server_cpu_percent = cpu_ns.map(|cpu_ns| cpu_ns as f64 / seconds / 1e7);
+        self.server_disk_bytes_per_op = disk_bytes.filter(|_| ops > 0).map(|bytes| bytes as f64 / ops as f64);
+        self.server_disk_bytes_per_s = disk_bytes.filter(|_| seconds > 0.0).map(|bytes| bytes as f64 / seconds);
+        (self.server_rss_before_bytes, self.server_rss_after_bytes) = (before.server_rss_bytes(), after.server_rss_bytes());
+        self.server_threads = after.server_thread_ns_since(start).into_iter().filter_map(thread).collect();
+        self.server_figures = metric_pairs(start, after);
+        self.server_utilization = server_load::threads(&self.server_figures);
+        self.server_log = server_load::busiest_log(&self.server_figures);
     }
 
     /// Summarises the histograms. `servers` names those of `tally.servers`.

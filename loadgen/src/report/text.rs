@@ -42,6 +42,9 @@ pub fn one_line(report: &Report) -> String {
         let _ = write!(line, ", p50 {p50}, p99 {p99}, p99.9 {p999}");
     }
     let _ = write!(line, ", errors {}", report.errors);
+    if let Some(replay) = &report.replay {
+        let _ = write!(line, ", {replay}");
+    }
     if !report.generator.invalid.is_empty() {
         line += ", INVALID: the generator was the bottleneck";
     }
@@ -154,7 +157,9 @@ fn stability_lines(f: &mut String, report: &Report) {
         let (ms, at) = (report.longest_stall_ms, report.longest_stall_at_s);
         let _ = writeln!(f, "  longest stall {} at {at:.1} s", us_text(ms * 1000.0));
     }
-    if report.events > 0 {
+    if report.events > 0 && report.events_unchecked {
+        let _ = writeln!(f, "  events       {} delivered", report.events);
+    } else if report.events > 0 {
         let wrong = |kind: &str| report.misses.get(kind).copied().unwrap_or(0);
         let (lost, twice) = (wrong("lost-event"), wrong("duplicate-event"));
         let _ = writeln!(f, "  events       {} delivered, {lost} lost, {twice} duplicated", report.events);
@@ -231,6 +236,12 @@ fn resource_lines(f: &mut String, report: &Report) {
 fn verdict_lines(f: &mut String, report: &Report) {
     if report.unsent > 0 {
         let _ = writeln!(f, "  UNSENT       {} operations were due but never sent: the server could not keep up", report.unsent);
+    }
+    if let Some(replay) = &report.replay {
+        let _ = writeln!(f, "  trace        {}\n  results      {replay}", replay.trace);
+        for example in &replay.results.examples {
+            let _ = writeln!(f, "    {example}");
+        }
     }
     if let Some(checked) = report.checked_at_end {
         let _ = writeln!(f, "  at the end   {checked} nodes verified");

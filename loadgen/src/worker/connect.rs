@@ -33,7 +33,7 @@ impl<W: Workload> Worker<W> {
     pub(super) fn open_more(&mut self) -> Result<(), WorkerError> {
         while self.links.len() < self.settings.connections && self.links.len() - self.open < OPENING_MAX {
             let index = self.links.len();
-            let server = self.number(index) as usize % self.settings.servers.len();
+            let server = (self.number(index) / self.settings.connections_per_server) as usize % self.settings.servers.len();
             let session = self.settings.new_session(now_ns());
             self.links.push(WorkerConnection::new(server, session, now_ns()));
             self.connect(index)?;
@@ -95,7 +95,7 @@ impl<W: Workload> Worker<W> {
         Ok(())
     }
 
-    /// Replaces a closed session with a new one, for the storm workload.
+    /// Replaces a closed session with a new one, for a storm or a replay.
     pub(super) fn reopen(&mut self, index: usize, now_ns: u64) -> Result<(), WorkerError> {
         self.open -= 1;
         let session = self.settings.new_session(now_ns);

@@ -3,8 +3,9 @@
 //! A due operation is never dropped; it waits in the backlog until a connection has capacity.
 
 use super::Worker;
+use crate::meter::RunPhase;
 use crate::operation::OpTiming;
-use crate::workload::Workload;
+use crate::workload::{NextOperation, Workload};
 
 impl<W: Workload> Worker<W> {
     /// Starts the operations that are due, as far as connection capacity allows.
@@ -16,6 +17,22 @@ impl<W: Workload> Worker<W> {
             pace.advance();
         }
         self.spread_backlog(now_ns);
+    }
+
+    /// Starts the due operations of a workload with its own schedule.
+    pub(super) fn begin_own_due(&mut self, now_ns: u64) {
+        self.own_due_ns = None;
+        while self.run_phase == RunPhase::Measure && !self.finished {
+            match self.workload.next_operation(now_ns) {
+                NextOperation::At { due_ns, index } if due_ns <= now_ns => {
+                    self.begin(index, OpTiming { due_ns, begun_ns: now_ns }, now_ns);
+                    self.dirty.push(index);
+                }
+                NextOperation::At { due_ns, .. } => return self.own_due_ns = Some(due_ns),
+                NextOperation::AfterResponse => return,
+                NextOperation::Finished => self.finished = true,
+            }
+        }
     }
 
     /// Distributes the backlog round-robin over the connections with capacity.
@@ -53,7 +70,7 @@ impl<W: Workload> Worker<W> {
 
     /// Starts operations until the connection is at capacity.
     pub(super) fn refill(&mut self, index: usize, now_ns: u64) {
-        if self.settings.schedule.is_none() {
+        if self.settings.schedule.is_none() && !W::HAS_OWN_SCHEDULE {
             while !self.finished && self.has_capacity(index) {
                 self.begin(index, OpTiming { due_ns: now_ns, begun_ns: now_ns }, now_ns);
             }

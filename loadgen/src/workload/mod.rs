@@ -3,6 +3,7 @@
 //! The worker controls concurrency: it asks for each next operation and delivers every response and event. At the end, a workload returns a
 //! ledger of the server's expected state.
 
+mod described;
 mod discovery;
 mod feed;
 mod feed_check;
@@ -15,12 +16,16 @@ mod ledger;
 mod lock;
 mod mix;
 mod mix_check;
+mod op_sender;
 mod queue;
 mod registry;
+mod replay;
+mod sequence_names;
 mod storm;
 mod table;
 mod watch_tracker;
 
+pub(crate) use described::Described;
 pub use discovery::{Discovery, DiscoveryShared};
 pub use feed::{Feed, FeedShared};
 pub use fill::Fill;
@@ -31,8 +36,11 @@ pub use insert::Insert;
 pub use ledger::{KeyEntry, Ledger, OwnEntry};
 pub use lock::{Holders, Lock};
 pub use mix::{Mix, MixPlan};
+pub(crate) use op_sender::Filler;
 pub use queue::Queue;
 pub use registry::Registry;
+pub(crate) use replay::Replay;
+pub(crate) use sequence_names::SequenceNames;
 pub use storm::Storm;
 pub use table::{BLOCK_BYTES, FILLED_LEAVES, TablePaths};
 
@@ -91,10 +99,29 @@ impl<S> ConnectionHandle<'_, S> {
     }
 }
 
+/// What a workload with its own schedule does next.
+pub enum NextOperation {
+    /// An operation on the connection `index`.
+    At {
+        due_ns: u64,
+        index: usize,
+    },
+    AfterResponse,
+    Finished,
+}
+
 /// The behaviour of one worker's connections.
 pub trait Workload: Send + 'static {
     /// The context of a request, used to verify its response.
     type Sent: Copy + Send;
+
+    /// Whether [`Workload::next_operation`] chooses the time and the connection of each operation, instead of the worker.
+    const HAS_OWN_SCHEDULE: bool = false;
+
+    /// Called in the measured phase. If the operation is due, the worker then calls [`Workload::issue`] for it.
+    fn next_operation(&mut self, _now_ns: u64) -> NextOperation {
+        NextOperation::Finished
+    }
 
     /// Called when a session is opened or resumed.
     fn opened(&mut self, _port: &mut ConnectionHandle<'_, Self::Sent>) {}

@@ -2,6 +2,8 @@
 //!
 //! All test nodes are under one root node, which must be empty unless `--force` is given.
 
+mod replay;
+
 use crate::acl::EncodedAcl;
 use crate::actions::{Action, compute_recovery_times};
 use crate::args::{FillOptions as FillArgs, LoadArgs, TargetArgs};
@@ -9,17 +11,20 @@ use crate::arrivals::Schedule;
 use crate::clock::StartTime;
 use crate::content::{Directories, NodePaths, SizeDistribution};
 use crate::control::{ControlClient, ControlError};
-use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, SecondStats, run};
+use crate::coordinator::{PhaseEnd, Phases, RunError, RunHooks, RunMeasurements, RunStep, SecondStats, run};
+use crate::description::starting_tree;
+use crate::pace::Pace;
 use crate::process::ProcessMonitor;
 use crate::progress::ProgressDisplay;
 use crate::server::Server;
 use crate::server_metrics::find_metrics_page;
 use crate::spec::{Recipe, WorkloadSpec};
 use crate::stats::{Violation, ViolationKind};
+use crate::trace::StartNode;
 use crate::worker::WorkerSettings;
 use crate::workload::{
-    BLOCK_BYTES, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill, FinalCheck, Holders, Idle, IdleWatchers, Insert, Lock,
-    Mix, MixPlan, Queue, Registry, Storm, TablePaths, Workload,
+    BLOCK_BYTES, Described, Discovery, DiscoveryShared, FILLED_LEAVES, Feed, FeedShared, Fill, Filler, FinalCheck, Holders, Idle,
+    IdleWatchers, Insert, Lock, Mix, MixPlan, Queue, Registry, Storm, TablePaths, Workload,
 };
 use falconer_client::Password;
 use falconer_host::process::raise_open_files;
@@ -32,6 +37,9 @@ use std::time::Duration;
 const PIPELINED: (u32, u32) = (4, 250);
 /// Keys per directory for the `fill` command.
 const FILL_PER_DIR: u32 = 1000;
+
+/// Nodes of a starting tree that are held in memory at once.
+const TREE_CHUNK_NODES: usize = 10_000;
 
 /// An error that leaves a run without a result.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +87,8 @@ pub struct RunPlan<'a> {
     pub responsive_servers: Vec<Server>,
     /// The agreed start of the measured phase.
     pub start_at: Option<StartTime>,
+    /// Present if this is one of several generators of a command.
+    pub on_step: Option<&'a dyn Fn(RunStep)>,
 }
 
 /// The results of a run.
@@ -86,6 +96,8 @@ pub struct RunResult {
     pub measured: RunMeasurements,
     /// Number of nodes and directories verified by the final check.
     pub checked_at_end: Option<u64>,
+    /// Present for a trace.
+    pub pace: Option<Pace>,
 }
 
 fn connect(target: &TargetArgs) -> Result<ControlClient, ControlError> {
@@ -93,7 +105,7 @@ fn connect(target: &TargetArgs) -> Result<ControlClient, ControlError> {
 }
 
 /// Ensures that the root exists and is empty, then creates `directories`.
-fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(), PlanError> {
+pub(crate) fn prepare(target: &TargetArgs, directories: &[String]) -> Result<(), PlanError> {
     let mut control = connect(target)?;
     let root = target.root.as_str();
     match control.children(root)? {
@@ -139,6 +151,7 @@ fn worker_settings(target: &TargetArgs, (part, parts): (u32, u32), connections: 
         servers: target.servers.clone(),
         security: target.security.clone(),
         first_number: numbers.start,
+        connections_per_server: 1,
         connections: numbers.len(),
         passive: 0,
         outstanding: outstanding as usize,
@@ -181,10 +194,24 @@ fn run_unmeasured<W: Workload>(
 ) -> Result<RunMeasurements, RunError> {
     let phases = Phases { warm_up: Duration::ZERO, start_at: None, until, limit: target.limit };
     let monitor = ProcessMonitor::default();
-    run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row, interrupted })
+    run(workers, phases, &mut RunHooks { monitor: &monitor, actions: &[], on_row, on_step: &|_| {}, interrupted })
 }
 
-impl RunPlan<'_> {
+impl<'a> RunPlan<'a> {
+    /// Returns the plan of a single generator at the rate of `--rate`, without commands.
+    pub(crate) fn new(target: &'a TargetArgs, spec: &'a WorkloadSpec, load: &'a LoadArgs) -> RunPlan<'a> {
+        RunPlan {
+            target,
+            spec,
+            load,
+            schedule: load.schedule(),
+            actions: &[],
+            responsive_servers: Vec::new(),
+            start_at: None,
+            on_step: None,
+        }
+    }
+
     fn paths(&self) -> NodePaths {
         let directories = Directories::new(&self.spec.keys_per_directory, self.spec.keys);
         NodePaths { root: self.levels().last().unwrap_or_else(|| self.target.root.clone()), directories, names: self.spec.name.clone() }
@@ -220,7 +247,9 @@ impl RunPlan<'_> {
         if let Some(start_at) = self.start_at {
             start_at.check(self.target.limit).map_err(PlanError::Refused)?;
         }
-        ensure_file_limit(self.spec.connections + self.spec.consumers + self.spec.idle_watchers, self.load.threads)?;
+        // Each copy of a trace reads the file.
+        let copies = self.spec.trace.as_ref().map_or(0, |_| self.load.copies);
+        ensure_file_limit(self.spec.connections + self.spec.consumers + self.spec.idle_watchers + copies, self.load.threads)?;
         prepare(self.target, &self.directories())?;
         let result = self.run_load(observer);
         if !self.load.keep {
@@ -249,11 +278,14 @@ impl RunPlan<'_> {
     }
 
     fn run_load(&self, observer: &mut RunObserver<'_>) -> Result<RunResult, PlanError> {
+        if let Some(trace) = &self.spec.trace {
+            return self.replay(trace, observer);
+        }
         self.prefill(observer)?;
         let mut measured = if self.spec.idle_watchers == 0 { self.run_recipe(observer)? } else { self.run_with_idle_watchers(observer)? };
         compute_recovery_times(&mut measured.actions, &measured.tally.ticks);
         let checked_at_end = if self.load.skip_final_check { None } else { self.final_check(&mut measured)? };
-        Ok(RunResult { measured, checked_at_end })
+        Ok(RunResult { measured, checked_at_end, pace: None })
     }
 
     /// Runs the recipe once every idle watcher has set its watch. The watchers have their own thread, and are not measured.
@@ -303,11 +335,45 @@ impl RunPlan<'_> {
                 self.measure(|plan, part| plan.feed(shared.clone(), part), observer)?
             }
             Recipe::Insert => self.measure(RunPlan::insert, observer)?,
+            Recipe::Described => {
+                let (root, filler) = (self.paths().root, Filler::new(self.spec.data_bytes_max()));
+                self.measure(
+                    |plan, part| Described::new(root.clone(), plan.spec, plan.numbers(part), filler.clone(), plan.load.seed),
+                    observer,
+                )?
+            }
+            Recipe::Replay => unreachable!("a trace has its own kind of run"),
         })
+    }
+
+    /// Creates the nodes of a trace or a description, in their order. `write_path` appends a node's path on the server.
+    fn create_tree(
+        &self,
+        mut nodes: impl Iterator<Item = Result<StartNode, String>>,
+        write_path: impl Fn(&str, &mut String),
+        filler: &Filler,
+        observer: &RunObserver<'_>,
+    ) -> Result<(), PlanError> {
+        let mut control = connect(self.target)?;
+        loop {
+            let chunk: Vec<StartNode> = nodes.by_ref().take(TREE_CHUNK_NODES).collect::<Result<_, _>>().map_err(PlanError::Refused)?;
+            let paths: Vec<String> = paths(0..chunk.len() as u32, |out, at| write_path(&chunk[at as usize].0, out)).collect();
+            control.create_with_data(&paths, |at| filler.data(&chunk[at].0, chunk[at].1 as usize))?;
+            if observer.interrupted.load(Ordering::Relaxed) {
+                return Err(RunError::Interrupted.into());
+            }
+            if chunk.len() < TREE_CHUNK_NODES {
+                return Ok(control.close()?);
+            }
+        }
     }
 
     fn prefill(&self, observer: &mut RunObserver<'_>) -> Result<(), PlanError> {
         let spec = self.spec;
+        if spec.recipe == Recipe::Described {
+            let (root, nodes) = (self.paths().root, starting_tree(&spec.node, spec.actors(), &spec.size).map(Ok));
+            return self.create_tree(nodes, |path, out| out.extend([&root, path]), &Filler::new(spec.data_bytes_max()), observer);
+        }
         if spec.keys == 0 && spec.population == 0 {
             return Ok(());
         }
@@ -412,8 +478,14 @@ impl RunPlan<'_> {
             };
             (settings, workload(self, part))
         };
-        let until = if load.ops.is_some() { PhaseEnd::Finished } else { PhaseEnd::Elapsed(load.duration) };
-        let monitor = ProcessMonitor {
+        let until = if load.ops.is_some() { PhaseEnd::Finished } else { PhaseEnd::Elapsed(load.duration()) };
+        let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
+        self.run_measured((0..parts).map(worker).collect(), phases, observer)
+    }
+
+    /// Returns the sources of the servers' figures.
+    pub(crate) fn monitor(&self) -> ProcessMonitor {
+        ProcessMonitor {
             servers: self.target.server_pids.clone(),
             mntr: self.responsive_servers.clone(),
             pages: match self.target.metrics.is_empty() {
@@ -421,11 +493,21 @@ impl RunPlan<'_> {
                 false => self.target.metrics.clone(),
             },
             security: self.target.security.clone(),
-        };
-        let phases = Phases { warm_up: load.warmup, start_at: self.start_at, until, limit: self.target.limit };
-        let RunObserver { display, interrupted } = observer;
-        let mut hooks = RunHooks { monitor: &monitor, actions: self.actions, on_row: &mut |row| display.row(row), interrupted };
-        run((0..parts).map(worker).collect(), phases, &mut hooks)
+        }
+    }
+
+    fn run_measured<W: Workload>(
+        &self,
+        workers: Vec<(WorkerSettings, W)>,
+        phases: Phases,
+        observer: &mut RunObserver<'_>,
+    ) -> Result<RunMeasurements, RunError> {
+        let (RunObserver { display, interrupted }, on_step) = (observer, self.on_step.unwrap_or(&|_| {}));
+        run(
+            workers,
+            phases,
+            &mut RunHooks { monitor: &self.monitor(), actions: self.actions, on_row: &mut |row| display.row(row), on_step, interrupted },
+        )
     }
 
     /// Verifies that the server has every acknowledged write, and returns the number of nodes checked. This runs even after an interrupt; a
@@ -479,7 +561,8 @@ pub fn fill(options: &FillArgs, observer: &mut RunObserver<'_>) -> Result<RunMea
             display.row(row);
             display.advance(row.ops);
         };
-        let mut hooks = RunHooks { monitor: &monitor, actions: &[], on_row: &mut on_row, interrupted: observer.interrupted };
+        let mut hooks =
+            RunHooks { monitor: &monitor, actions: &[], on_row: &mut on_row, on_step: &|_| {}, interrupted: observer.interrupted };
         Ok(run((0..options.threads).map(worker).collect(), phases, &mut hooks)?)
     })
 }

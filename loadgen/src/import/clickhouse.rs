@@ -1,0 +1,155 @@
+//! Reads ClickHouse's `system.zookeeper_log`, exported with all columns as JSONEachRow in the order of `event_time`.
+//!
+//! A request and its response have a row each, and a multi has a further row per operation in both.
+
+use crate::trace::{Exchange, Form, ObservedOp, OpKind, TraceOp};
+use falconer_wire::code::Code;
+use serde::{Deserialize, Deserializer, de};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io::BufRead;
+use std::time::UNIX_EPOCH;
+
+/// Rows that are further out of order show an export without `ORDER BY`.
+const DISORDER_US_MAX: u64 = 1_000_000;
+
+#[derive(Deserialize)]
+struct Row {
+    #[serde(rename = "type")]
+    kind: String,
+    event_time: String,
+    #[serde(deserialize_with = "integer")]
+    session_id: i64,
+    #[serde(deserialize_with = "integer")]
+    xid: i64,
+    #[serde(deserialize_with = "integer")]
+    zxid: i64,
+    op_num: String,
+    path: String,
+    data: String,
+    has_watch: u8,
+    is_ephemeral: u8,
+    is_sequential: u8,
+    version: Option<i32>,
+    requests_size: usize,
+    request_idx: usize,
+    error: Option<String>,
+    path_created: String,
+    stat_version: i32,
+    #[serde(rename = "stat_dataLength")]
+    stat_data_length: u32,
+    #[serde(rename = "stat_numChildren")]
+    stat_num_children: usize,
+    children: BTreeSet<String>,
+    #[serde(skip)]
+    us: u64,
+}
+
+/// ClickHouse quotes 64-bit integers or not, depending on its version.
+fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    value.as_i64().or_else(|| value.as_str()?.parse().ok()).ok_or_else(|| de::Error::custom("expected an integer"))
+}
+
+/// The rows of one request so far, by `request_idx`.
+#[derive(Default)]
+struct Rows {
+    requests: BTreeMap<usize, Row>,
+    responses: BTreeMap<usize, Row>,
+}
+
+impl Rows {
+    fn is_complete(&self) -> bool {
+        let count = self.requests.get(&0).map(|first| first.requests_size + 1);
+        count == Some(self.requests.len()) && self.requests.keys().eq(self.responses.keys())
+    }
+
+    fn into_exchange(self) -> Exchange {
+        let (request, response) = (&self.requests[&0], &self.responses[&0]);
+        let form = match request.op_num.as_str() {
+            "Multi" => Form::Multi,
+            "MultiRead" => Form::MultiRead,
+            "Close" => Form::Close,
+            _ => Form::Single,
+        };
+        let (session, sent_us, replied_us, zxid) = (request.session_id, request.us, response.us, response.zxid);
+        let rows = self.requests.into_values().zip(self.responses.into_values()).skip(usize::from(form != Form::Single));
+        Exchange { session, sent_us, replied_us, zxid, form, ops: rows.map(|(request, response)| operation(&request, response)).collect() }
+    }
+}
+
+/// Passes on each request with its response. Returns the number of requests that lack rows.
+pub(super) fn read(input: impl BufRead, mut add: impl FnMut(Exchange) -> Result<(), String>) -> Result<u64, String> {
+    let (mut open, mut latest_us) = (HashMap::<(i64, i64), Rows>::new(), 0);
+    for (line, number) in input.split(b'\n').zip(1u64..) {
+        let invalid = |why: &dyn std::fmt::Display| format!("line {number} is not a complete row of system.zookeeper_log: {why}");
+        let line = line.map_err(|error| error.to_string())?;
+        // Values need not be UTF-8. Replacing their bytes one for one keeps their sizes.
+        let text: String = line.utf8_chunks().flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().iter().map(|_| '?'))).collect();
+        let mut row: Row = serde_json::from_str(&text).map_err(|error| invalid(&error))?;
+        let time = humantime::parse_rfc3339_weak(&row.event_time).map_err(|error| invalid(&format_args!("event_time: {error}")))?;
+        row.us = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64;
+        if row.us + DISORDER_US_MAX < latest_us {
+            return Err(format!("line {number} is out of order; export the table with ORDER BY event_time"));
+        }
+        latest_us = latest_us.max(row.us);
+        // Watch events, pings and credentials have negative xids.
+        if row.xid < 0 || row.kind == "Finalize" {
+            continue;
+        }
+        let key = (row.session_id, row.xid);
+        let rows = open.entry(key).or_default();
+        if row.kind == "Request" { &mut rows.requests } else { &mut rows.responses }.insert(row.request_idx, row);
+        if rows.is_complete() {
+            add(open.remove(&key).expect("it was just used").into_exchange())?;
+        }
+    }
+    Ok(open.len() as u64)
+}
+
+fn operation(request: &Row, response: Row) -> Option<ObservedOp> {
+    let kind = match request.op_num.as_str() {
+        "Create" => OpKind::Create,
+        "Create2" => OpKind::Create2,
+        "Remove" => OpKind::Delete,
+        "Set" => OpKind::Set,
+        "Check" => OpKind::Check,
+        "Exists" => OpKind::Exists,
+        "Get" => OpKind::Get,
+        "SimpleList" => OpKind::List,
+        "List" => OpKind::List2,
+        // The log does not name the filter, but shows whether it removed any name.
+        "FilteredList" | "FilteredListWithStatsAndData" if response.children.len() == response.stat_num_children => OpKind::List2,
+        "GetACL" => OpKind::GetAcl,
+        "SetACL" => OpKind::SetAcl,
+        "Sync" => OpKind::Sync,
+        _ => return None,
+    };
+    let code = match response.error.as_deref()? {
+        "ZOK" => Code::OK,
+        "ZRUNTIMEINCONSISTENCY" => Code::RUNTIME_INCONSISTENCY,
+        "ZNONODE" => Code::NO_NODE,
+        "ZBADVERSION" => Code::BAD_VERSION,
+        "ZNOCHILDRENFOREPHEMERALS" => Code::NO_CHILDREN_FOR_EPHEMERALS,
+        "ZNODEEXISTS" => Code::NODE_EXISTS,
+        "ZNOTEMPTY" => Code::NOT_EMPTY,
+        _ => Code::SYSTEM_ERROR,
+    };
+    let mut seen = ObservedOp::from(TraceOp {
+        size: if matches!(kind, OpKind::Get | OpKind::Exists) { response.stat_data_length } else { request.data.len() as u32 },
+        watch: request.has_watch != 0,
+        ephemeral: request.is_ephemeral != 0,
+        sequential: request.is_sequential != 0,
+        if_version: request.version.filter(|version| *version != -1),
+        code: code.0,
+        ..TraceOp::new(kind, &request.path)
+    });
+    match kind {
+        _ if code != Code::OK => {}
+        OpKind::Get | OpKind::Exists | OpKind::Set => seen.version = Some(response.stat_version),
+        OpKind::List | OpKind::List2 => seen.names = Some(response.children),
+        _ if seen.op.sequential && !response.path_created.is_empty() => seen.set_created_path(&response.path_created),
+        _ => {}
+    }
+    Some(seen)
+}
