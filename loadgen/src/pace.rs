@@ -59,6 +59,10 @@ impl Pace {
         Ok(pace)
     }
 
+    pub(crate) fn cut_at(self, time: Duration) -> Pace {
+        Pace { cut: Some(time), ..self }
+    }
+
     fn stagger(&self) -> f64 {
         STAGGER * f64::from(self.copies - 1) / f64::from(self.copies)
     }

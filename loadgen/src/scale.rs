@@ -180,7 +180,7 @@ pub fn scale(options: &ScaleArgs, interrupted: &AtomicBool) -> Result<(), PlanEr
         print(tables(&points, bench.cpus));
     }
     if bench.is_ensemble() {
-        print_line("\nThe CPU times are those of the busiest server, as its own metrics report them, per operation of the whole ensemble.");
+        print_line("\nCPU times are those of the busiest server per operation of the ensemble. Its metrics omit background threads.");
     }
     print_line("\n* marks more threads than the server has CPUs. Such a row shows what the stages cost, not what more cores gain.");
     print_line(

@@ -9,7 +9,7 @@ use crate::trace::{TraceFile, TraceReader};
 use crate::worker::WorkerSettings;
 use crate::workload::{Filler, Replay, SequenceNames};
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The share of results that may differ from the recording without failing the run. The inference of unrecorded changes is not perfect.
 const DIFFERENT_SHARE_MAX: f64 = 0.001;
@@ -26,10 +26,8 @@ impl RunPlan<'_> {
         // The measurement must start at the starting tree, so the warm-up has trees of its own.
         let mut warm_up = load.warmup;
         while !warm_up.is_zero() {
-            let mut cut_short = pace;
-            cut_short.cut = Some(warm_up);
-            let workers = self.set_up_replay(trace, cut_short, &filler, observer)?;
-            let began = std::time::Instant::now();
+            let workers = self.set_up_replay(trace, pace.cut_at(warm_up), &filler, observer)?;
+            let began = Instant::now();
             run_unmeasured(self.target, workers, PhaseEnd::Finished, &mut |_| {}, observer.interrupted)?;
             remove_root(self.target)?;
             prepare(self.target, &[])?;
@@ -45,7 +43,7 @@ impl RunPlan<'_> {
         let tally = &mut measured.tally;
         if tally.comparison.different as f64 > DIFFERENT_SHARE_MAX * tally.comparison.compared as f64 {
             tally.misses.insert(ViolationKind::Recording, tally.comparison.different);
-            tally.examples.extend(tally.comparison.examples.drain(..));
+            tally.examples.append(&mut tally.comparison.examples);
         }
         Ok(RunResult { measured, checked_at_end: None, pace: Some(pace) })
     }

@@ -9,6 +9,8 @@ const COMPLETED: f64 = 0.97;
 const IN_FLIGHT: f64 = 2.0;
 /// Standard deviations by which Poisson arrivals may fall short of their mean.
 const DEVIATIONS: f64 = 4.0;
+/// Requests were queued if their response time is this multiple of their service time.
+const QUEUED: f64 = 10.0;
 /// CPU utilization above which the machine is saturated.
 const BUSY: f64 = 0.9;
 /// A thread, a disk or a set of CPUs that is busy for this percentage of the time is saturated.
@@ -28,17 +30,17 @@ impl Report {
         if let Some(why) = self.generator.invalid.first() {
             return Some(format!("the load generator, not by the server: {why}"));
         }
+        // A replay can lag for most of the run and still catch up by its end.
+        if self.replay.is_some() && self.service.as_ref().is_none_or(|service| all.p90_us > QUEUED * service.p90_us) {
+            let text = "the trace's dependencies: requests waited for each other (for more load, raise --copies rather than the speed)";
+            return self.saturated().or(Some(text.into()));
+        }
         if let Some(offered) = self.offered_per_s {
             if self.unsent == 0 && !self.fell_behind(offered) {
                 return Some("the offered rate: the server kept up and may sustain more (see --find-max)".into());
             }
             let offered = format!("{} operations per second were offered", si(offered));
             return Some(self.saturated().map_or_else(|| format!("the server: {offered}"), |resource| format!("{resource}; {offered}")));
-        }
-        if self.replay.is_some() {
-            return self
-                .saturated()
-                .or(Some("the trace's dependencies: requests wait for each other (raise --copies for more load)".into()));
         }
         let (under_way, p50) = (self.under_way, us_text(all.p50_us));
         let threads = match self.request_threads().first() {

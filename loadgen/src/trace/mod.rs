@@ -52,7 +52,7 @@ impl std::fmt::Display for TraceHeader {
         let seconds = self.duration_us as f64 / 1e6;
         write!(
             f,
-            "{requests} requests of {sessions} sessions in {seconds:.1} s, {nodes} starting nodes, {inferred} inferred, {left_out} left out"
+            "{requests} requests in {seconds:.1} s (sessions {sessions}, starting nodes {nodes}, inferred {inferred}, left out {left_out})"
         )?;
         f.write_str(if self.fell_behind { ", INCOMPLETE: the recorder fell behind" } else { "" })
     }
