@@ -86,9 +86,9 @@ def test_a_check_of_the_stat_sees_sets_that_are_not_applied_yet(replicas):
 
     client = wire.open_session(server.port)
     set_data = wire.SET_DATA, wire.string("/p/a") + wire.i32(0) + wire.i32(-1)
-    client.call(wire.MULTI, wire.multi_record([check(7), set_data, check(7)]))
+    client.call(wire.MULTI, wire.multi_record(check(7), set_data, check(7)))
     assert cversion(server) == 7
-    client.call(wire.MULTI, wire.multi_record([check(7), set_data, check(8), set_data, check(9)]))
+    client.call(wire.MULTI, wire.multi_record(check(7), set_data, check(8), set_data, check(9)))
     assert cversion(server) == 9
 
 
