@@ -116,6 +116,7 @@ def test_an_altered_named_collection_reaches_the_other_server(tmp_path):
         for home in homes:
             home.mkdir()
         with clickhouse(homes[0], replicas) as first, clickhouse(homes[1], replicas) as second:
-            for statement, key in (("CREATE NAMED COLLECTION shop AS fruit='pear'", "fruit"), ("ALTER NAMED COLLECTION shop SET nut='pecan'", "nut")):
+            steps = {"fruit": "CREATE NAMED COLLECTION shop AS fruit='pear'", "nut": "ALTER NAMED COLLECTION shop SET nut='pecan'"}
+            for key, statement in steps.items():
                 assert first(statement) == ""
                 wire.eventually(lambda key=key: key in second("SELECT mapKeys(collection) FROM system.named_collections"), every_s=0.5)
