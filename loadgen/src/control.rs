@@ -18,6 +18,8 @@ use std::time::Duration;
 const DEPTH: usize = 200;
 /// Deletes per multi request.
 const DELETES_PER_MULTI: usize = 200;
+/// Directories whose children are held in memory at once, on each level of a tree that is being deleted.
+const DIRECTORIES_AT_ONCE: usize = 100;
 const SESSION_TIMEOUT_MS: u32 = 30_000;
 
 /// A setup or cleanup failure.
@@ -154,35 +156,44 @@ impl ControlClient {
 
     /// Returns the names of the children, or `None` if the node does not exist.
     pub fn children(&mut self, path: &str) -> Result<Option<Vec<String>>, ControlError> {
-        let mut names = None;
-        let on_response = |_, (err, body): ControlResponse| match err {
+        Ok(self.children_of_each(&[path.into()])?.remove(0))
+    }
+
+    fn children_of_each(&mut self, paths: &[String]) -> Result<Vec<Option<Vec<String>>>, ControlError> {
+        let mut lists = vec![None; paths.len()];
+        let on_response = |i: usize, (err, body): ControlResponse| match err {
             Code::NO_NODE => Ok(()),
             Code::OK => {
                 let mut reader = JuteReader::new(&body);
                 let count = reader.vector(4)?.unwrap_or(0);
-                names = Some((0..count).map(|_| Ok(reader.required()?.into_owned())).collect::<Result<Vec<_>, Malformed>>()?);
+                lists[i] = Some((0..count).map(|_| Ok(reader.required()?.into_owned())).collect::<Result<Vec<_>, Malformed>>()?);
                 Ok(())
             }
-            code => Err(ControlError::Code { action: "list", path: path.into(), code }),
+            code => Err(ControlError::Code { action: "list", path: paths[i].clone(), code }),
         };
-        self.pipeline(1, |_, send| send(&Request::GetChildren { path: path.into(), watch: false }), on_response)?;
-        Ok(names)
+        self.pipeline(paths.len(), |i, send| send(&Request::GetChildren { path: paths[i].as_str().into(), watch: false }), on_response)?;
+        Ok(lists)
     }
 
     /// Deletes `path` recursively, if it exists. Returns the number of nodes deleted.
     pub fn remove_tree(&mut self, path: &str) -> Result<u64, ControlError> {
-        let Some(names) = self.children(path)? else { return Ok(0) };
-        let children: Vec<String> = names.iter().map(|name| format!("{path}/{name}")).collect();
         let mut gone = 0;
-        for inner in self.delete_batched(&children, &mut gone)? {
-            gone += self.remove_tree(&inner)?;
+        self.remove_trees(&[path.into()], &mut gone).map(|()| gone)
+    }
+
+    /// Handles many directories at once, because each round of deletes waits for the disk.
+    fn remove_trees(&mut self, paths: &[String], gone: &mut u64) -> Result<(), ControlError> {
+        for directories in paths.chunks(DIRECTORIES_AT_ONCE) {
+            let lists = directories.iter().zip(self.children_of_each(directories)?);
+            let children: Vec<String> =
+                lists.flat_map(|(path, names)| names.into_iter().flatten().map(move |name| format!("{path}/{name}"))).collect();
+            let inner = self.delete_batched(&children, gone)?;
+            self.remove_trees(&inner, gone)?;
+            if let Some(path) = self.delete_each(directories, gone)?.pop() {
+                return Err(ControlError::Code { action: "delete", path, code: Code::NOT_EMPTY });
+            }
         }
-        let left = self.delete_each(&[path.to_string()], &mut gone)?;
-        assert!(left.is_empty() || left == [path]);
-        match left.is_empty() {
-            true => Ok(gone),
-            false => Err(ControlError::Code { action: "delete", path: path.into(), code: Code::NOT_EMPTY }),
-        }
+        Ok(())
     }
 
     /// Deletes leaf nodes in multi requests. Returns the paths that have children.
