@@ -3,7 +3,7 @@
 //! Each path has two resources: the node, and its set of children. Reads commute with reads, and changes to different children commute.
 //! Resources share the slots of a fixed table; a collision only adds an order that the recording had anyway.
 
-use super::{OpKind, TraceOp, slot_of, split_path};
+use super::{Form, OpKind, TraceOp, slot_of, split_path};
 use std::collections::{BTreeMap, HashMap};
 
 const SLOTS: usize = 1 << 18;
@@ -15,6 +15,8 @@ type Progress = BTreeMap<u32, u64>;
 enum Resource<'a> {
     Node(&'a str),
     Children(&'a str),
+    /// The ephemeral nodes of a lane. Its session must not close before another has deleted one of them.
+    Ephemerals(u32),
 }
 
 #[derive(Clone, Copy, PartialEq, Default)]
@@ -39,30 +41,41 @@ pub(super) struct Dependencies {
     slots: Vec<Slot>,
     /// By pair of lanes, the requests of the second that the first has already waited for.
     awaited: HashMap<(u32, u32), u64>,
+    /// The lane of each ephemeral node.
+    owners: HashMap<String, u32>,
 }
 
 impl Dependencies {
     pub(super) fn new() -> Dependencies {
-        Dependencies { slots: vec![Slot::default(); SLOTS], awaited: HashMap::new() }
+        Dependencies { slots: vec![Slot::default(); SLOTS], awaited: HashMap::new(), owners: HashMap::new() }
     }
 
     /// Adds request `number` of a lane, counted from 1, and returns what it must wait for.
-    pub(super) fn add(&mut self, lane: u32, number: u64, ops: &[TraceOp]) -> Vec<(u32, u64)> {
+    pub(super) fn add(&mut self, lane: u32, number: u64, form: Form, ops: &[TraceOp]) -> Vec<(u32, u64)> {
         let (is_applied, mut after) = (ops.iter().all(TraceOp::is_ok), Progress::new());
+        // Each access, and whether it assigns a sequential name.
+        let mut all = Vec::from_iter((form == Form::Close).then_some((Resource::Ephemerals(lane), Access::Read, false)));
         for op in ops {
-            for (resource, access) in accesses(op, is_applied) {
-                let slot = &mut self.slots[slot_of(resource, SLOTS)];
-                if access == Access::Write || access != slot.access {
-                    (slot.access, slot.before) = (access, std::mem::take(&mut slot.latest));
-                }
-                slot.latest.insert(lane, number);
-                let others = slot.before.iter().map(|(other, count)| (*other, *count)).filter(|(other, _)| *other != lane);
-                for (other, count) in others.chain(slot.named_by).filter(|request| *request != (lane, number)) {
-                    after.entry(other).and_modify(|known| *known = count.max(*known)).or_insert(count);
-                }
-                if op.sequential && is_applied && access != Access::ChangeChild {
-                    slot.named_by = Some((lane, number));
-                }
+            let is_named = |access| op.sequential && is_applied && access != Access::ChangeChild;
+            all.extend(accesses(op, is_applied).into_iter().map(|(resource, access)| (resource, access, is_named(access))));
+            if is_applied && op.ephemeral {
+                self.owners.insert(op.path.clone(), lane);
+            } else if is_applied && op.kind == OpKind::Delete {
+                all.extend(self.owners.remove(&op.path).map(|owner| (Resource::Ephemerals(owner), Access::ChangeChild, false)));
+            }
+        }
+        for (resource, access, is_named) in all {
+            let slot = &mut self.slots[slot_of(resource, SLOTS)];
+            if access == Access::Write || access != slot.access {
+                (slot.access, slot.before) = (access, std::mem::take(&mut slot.latest));
+            }
+            slot.latest.insert(lane, number);
+            let others = slot.before.iter().map(|(other, count)| (*other, *count)).filter(|(other, _)| *other != lane);
+            for (other, count) in others.chain(slot.named_by).filter(|request| *request != (lane, number)) {
+                after.entry(other).and_modify(|known| *known = count.max(*known)).or_insert(count);
+            }
+            if is_named {
+                slot.named_by = Some((lane, number));
             }
         }
         after.retain(|other, count| {
@@ -95,11 +108,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_close_waits_for_the_session_that_deleted_one_of_its_nodes() {
+        let mut dependencies = Dependencies::new();
+        dependencies.add(0, 1, Form::Single, &[TraceOp { ephemeral: true, ..TraceOp::new(OpKind::Create, "/a") }]);
+        dependencies.add(1, 1, Form::Single, &[TraceOp::new(OpKind::Delete, "/a")]);
+        assert_eq!(dependencies.add(0, 2, Form::Close, &[]), [(1, 1)]);
+    }
+
+    #[test]
     fn only_requests_that_conflict_wait() {
         let (mut dependencies, mut numbers) = (Dependencies::new(), [0; 3]);
         let mut after = |lane: u32, kind, path: &str| {
             numbers[lane as usize] += 1;
-            dependencies.add(lane, numbers[lane as usize], &[TraceOp { sequential: path.contains('-'), ..TraceOp::new(kind, path) }])
+            dependencies.add(
+                lane,
+                numbers[lane as usize],
+                Form::Single,
+                &[TraceOp { sequential: path.contains('-'), ..TraceOp::new(kind, path) }],
+            )
         };
         assert_eq!(after(0, OpKind::Create, "/a"), []);
         assert_eq!(after(0, OpKind::Create, "/a/x"), [], "the server keeps a session's order");

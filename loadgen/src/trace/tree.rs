@@ -48,6 +48,18 @@ impl TreeModel {
         }
     }
 
+    /// Returns false if the request failed below an ephemeral node of an unrecorded session, which a replay has as a persistent one.
+    pub(super) fn can_reproduce(&self, observed: &[ObservedOp]) -> bool {
+        let refused = observed.iter().find(|seen| seen.op.code == Code::NO_CHILDREN_FOR_EPHEMERALS.0);
+        refused.and_then(|seen| split_path(&seen.op.path)).is_none_or(|(parent, _)| {
+            self.is_ephemeral(parent) || observed.iter().any(|seen| seen.op.ephemeral && seen.op.is_ok() && seen.op.path == parent)
+        })
+    }
+
+    fn is_ephemeral(&self, path: &str) -> bool {
+        self.nodes.get(path).is_some_and(|node| node.owner.is_some())
+    }
+
     /// Adds a request, and returns its operations with the versions of a replay.
     pub(super) fn add(&mut self, lane: u32, form: Form, mut observed: Vec<ObservedOp>) -> Vec<TraceOp> {
         if form == Form::Close {
@@ -97,10 +109,11 @@ impl TreeModel {
         let is_new = |path: &str| changed.get(path).is_some_and(|version| version.is_none() || !self.nodes.contains_key(path));
         match (op.kind, Code(op.code)) {
             _ if is_new(parent) => {}
+            (_, Code::NO_CHILDREN_FOR_EPHEMERALS) => {}
             (OpKind::Sync | OpKind::AddWatch | OpKind::CheckWatches | OpKind::RemoveWatches, _) | (_, Code::RUNTIME_INCONSISTENCY) => {}
             (OpKind::Create | OpKind::Create2, Code::NO_NODE) => self.ensure_absent(parent),
-            (OpKind::Create | OpKind::Create2, Code::OK | Code::NO_CHILDREN_FOR_EPHEMERALS) => {
-                self.ensure_present(parent, 0);
+            (OpKind::Create | OpKind::Create2, Code::OK) => {
+                self.ensure_parent(parent);
                 // The name of a sequential node is unknown if its request failed.
                 if seen.is_named {
                     self.ensure_absent(path);
@@ -124,7 +137,7 @@ impl TreeModel {
     fn ensure_present(&mut self, path: &str, size: u32) -> &mut Node {
         if let Some((parent, name)) = split_path(path).filter(|_| !self.nodes.contains_key(path)) {
             let bit = slot_of(path, ABSENT_BITS);
-            if self.ensure_present(parent, 0).knows_all_children || self.was_absent[bit / 8] & 1 << (bit % 8) != 0 {
+            if self.ensure_parent(parent).knows_all_children || self.was_absent[bit / 8] & 1 << (bit % 8) != 0 {
                 self.infer(TraceOp { size, ..TraceOp::new(OpKind::Create, path) });
             } else {
                 self.ensure_present(parent, 0).children.insert(name.into());
@@ -133,6 +146,14 @@ impl TreeModel {
             }
         }
         self.nodes.get_mut(path).expect("it was added")
+    }
+
+    /// Ensures that the node exists and can have children.
+    fn ensure_parent(&mut self, path: &str) -> &mut Node {
+        if self.is_ephemeral(path) {
+            self.ensure_absent(path);
+        }
+        self.ensure_present(path, 0)
     }
 
     fn ensure_absent(&mut self, path: &str) {

@@ -189,7 +189,8 @@ impl TraceWriter {
         let is_valid = |op: &TraceOp| REPRODUCIBLE.contains(&Code(op.code)) && op.is_well_formed(*form);
         // Without the operation that failed, the others of a multi would succeed.
         let first_error = ops.iter().map(|seen| Code(seen.op.code)).find(|code| *code != Code::OK);
-        if !ops.iter().all(|seen| is_valid(&seen.op)) || first_error == Some(Code::RUNTIME_INCONSISTENCY) {
+        if !ops.iter().all(|seen| is_valid(&seen.op)) || first_error == Some(Code::RUNTIME_INCONSISTENCY) || !self.tree.can_reproduce(&ops)
+        {
             ops.clear();
         }
         self.header.left_out += (count - ops.len()) as u64;
@@ -209,7 +210,7 @@ impl TraceWriter {
     fn write(&mut self, mut request: TraceRequest) -> Result<(), String> {
         let length = &mut self.lane_lengths[request.lane as usize];
         *length += 1;
-        request.after = self.dependencies.add(request.lane, *length, &request.ops);
+        request.after = self.dependencies.add(request.lane, *length, request.form, &request.ops);
         if let Some(names) = &self.names {
             request.ops.iter_mut().for_each(|op| op.path = names.path(&op.path));
         }
