@@ -72,21 +72,23 @@ impl TreeModel {
             seen.op.sequential &= !used_later.contains(&seen.op.path);
             used_later.extend(std::iter::successors(Some(&*seen.op.path), |path| Some(split_path(path)?.0)).map(String::from));
         }
-        // The paths that earlier operations of a multi have changed, with their versions since. `None` is a deleted node.
-        let mut changed: HashMap<String, Option<i32>> = HashMap::new();
+        // The paths that earlier operations of a multi have created or deleted, and the versions that they have left.
+        let (mut replaced, mut versions) = (HashSet::new(), HashMap::new());
         for seen in &mut observed {
-            if !changed.contains_key(&seen.op.path) {
-                self.reconcile(seen, &changed);
+            if !replaced.contains(&seen.op.path) {
+                self.reconcile(seen, &replaced);
             }
             let op = &mut seen.op;
-            let version = changed.get(&op.path).copied().unwrap_or_else(|| self.nodes.get(&op.path).map(|node| node.version)).unwrap_or(0);
+            let version = versions.get(&op.path).or_else(|| self.nodes.get(&op.path).map(|node| &node.version)).copied().unwrap_or(0);
             op.if_version = op.if_version.map(|_| version + i32::from(op.code == Code::BAD_VERSION.0));
             match op.kind {
                 _ if !op.is_ok() => {}
-                OpKind::Create | OpKind::Create2 => drop(changed.insert(op.path.clone(), Some(0))),
-                OpKind::Delete => drop(changed.insert(op.path.clone(), None)),
+                OpKind::Create | OpKind::Create2 | OpKind::Delete => {
+                    replaced.insert(op.path.clone());
+                    versions.insert(op.path.clone(), 0);
+                }
                 OpKind::Set => {
-                    changed.insert(op.path.clone(), Some(version + 1));
+                    versions.insert(op.path.clone(), version + 1);
                     op.version = Some(version + 1);
                 }
                 OpKind::Get | OpKind::Exists => op.version = Some(version),
@@ -103,12 +105,11 @@ impl TreeModel {
     }
 
     /// Makes the tree one on which the operation has its recorded result.
-    fn reconcile(&mut self, seen: &ObservedOp, changed: &HashMap<String, Option<i32>>) {
+    fn reconcile(&mut self, seen: &ObservedOp, replaced: &HashSet<String>) {
         let (op, path) = (&seen.op, seen.op.path.as_str());
         let parent = split_path(path).map_or("/", |(parent, _)| parent);
-        let is_new = |path: &str| changed.get(path).is_some_and(|version| version.is_none() || !self.nodes.contains_key(path));
         match (op.kind, Code(op.code)) {
-            _ if is_new(parent) => {}
+            _ if replaced.contains(parent) => {}
             (_, Code::NO_CHILDREN_FOR_EPHEMERALS) => {}
             (OpKind::Sync | OpKind::AddWatch | OpKind::CheckWatches | OpKind::RemoveWatches, _) | (_, Code::RUNTIME_INCONSISTENCY) => {}
             (OpKind::Create | OpKind::Create2, Code::NO_NODE) => self.ensure_absent(parent),
@@ -121,9 +122,13 @@ impl TreeModel {
             }
             (_, Code::NO_NODE) => self.ensure_absent(path),
             (OpKind::Get | OpKind::Exists, Code::OK) => self.ensure_data(path, op.size, seen.version),
-            (OpKind::Delete, Code::OK) => self.ensure_children(path, |child| changed.contains_key(child)),
+            (OpKind::Delete, Code::OK) => self.ensure_children(path, |child| replaced.contains(child)),
             (OpKind::Delete, Code::NOT_EMPTY) => {
-                if self.ensure_present(path, 0).children.is_empty() {
+                let is_new_child =
+                    |other: &String| split_path(other).is_some_and(|(above, _)| above == path) && !self.nodes.contains_key(other);
+                let creates_child = replaced.iter().any(is_new_child);
+                let is_replaced = |name: &String| replaced.contains(&child_path(path, name));
+                if self.ensure_present(path, 0).children.iter().all(is_replaced) && !creates_child {
                     self.ensure_present(&child_path(path, "unseen"), 0);
                 }
             }
@@ -173,6 +178,7 @@ impl TreeModel {
     fn ensure_children(&mut self, path: &str, may_stay: impl Fn(&str) -> bool) {
         let children: Vec<String> = self.ensure_present(path, 0).children.iter().map(|name| child_path(path, name)).collect();
         children.iter().filter(|child| !may_stay(child)).for_each(|child| self.ensure_absent(child));
+        self.ensure_present(path, 0).knows_all_children = true;
     }
 
     fn ensure_listed(&mut self, path: &str, names: &BTreeSet<String>) {

@@ -184,7 +184,9 @@ impl Workload for Replay {
             });
         }
         if request.ops.iter().all(TraceOp::is_ok) {
-            request.ops.iter().filter(|op| op.kind == OpKind::Delete).for_each(|op| names.remove(&op.path));
+            // A node that the same multi creates again keeps the name that it was sent with.
+            let is_recreated = |op: &TraceOp| request.ops.iter().any(|other| other.kind.is_create() && other.path == op.path);
+            request.ops.iter().filter(|op| op.kind == OpKind::Delete && !is_recreated(op)).for_each(|op| names.remove(&op.path));
         }
         lane.sent.push_back(request);
         lane.is_listed = false;
