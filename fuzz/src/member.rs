@@ -203,10 +203,10 @@ impl Member {
         Some(())
     }
 
-    /// Closes the link to `peer` and reopens it immediately.
+    /// Closes the link to `peer` and reopens it immediately. A peer that cannot read the ensemble's version would fail the handshake.
     fn reset_link(&mut self, peer: u16) {
         self.node.peer_down(peer, self.now_ms);
-        self.node.peer_up(peer, version::NEWEST, self.now_ms);
+        self.node.peer_up(peer, version::NEWEST.max(self.node.zab().version()), self.now_ms);
     }
 
     fn advance_time(&mut self, ms: u64) {
