@@ -7,9 +7,10 @@ use std::cell::Cell;
 const SLACK: u64 = 4 << 20;
 /// Peak memory per byte of input or response.
 const MEMORY_FACTOR: u64 = 16;
-/// All allocated bytes, and nanoseconds of an unoptimised build, per byte of allowed memory.
+/// All allocated bytes per byte of allowed memory.
 const ALLOCATED_FACTOR: u64 = 4;
-const CPU_FACTOR: u64 = 25;
+/// Nanoseconds of an unoptimised build per byte of allowed memory. Reads of the deepest paths take a third of this on a busy machine.
+const CPU_FACTOR: u64 = 100;
 
 #[derive(Clone, Copy)]
 struct Counts {
