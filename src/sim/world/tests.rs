@@ -18,6 +18,7 @@ const RARE: &[&str] = &[
     "ensemble bootstrapped by a majority",
     "follower times out its leader",
     "leader renews its epoch",
+    "leadership offered to a voter with a higher priority",
     "leadership transferred by a removed voter",
     "leadership transferred to a chosen successor",
     "learner served from the log on disk",
