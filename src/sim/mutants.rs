@@ -132,7 +132,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
 /// the search then takes longer, and the seed should be updated.
 pub const NOTICED_BY: &[(&str, u64)] = &[
     ("CommitsOldEpochsByCounting", 253),
-    ("AcksEpochWhileWriting", 147),
+    ("AcksEpochWhileWriting", 227),
     ("VotesForShorterHistory", 6),
     ("SendsWithHole", 4),
     ("ClaimsWhatIsInMemory", 14),
@@ -214,11 +214,11 @@ pub const NOTICED_BY: &[(&str, u64)] = &[
     ("FeedSkipsToLive", 47),
     ("FeedSplitsGroups", 37),
     ("UpgradeGoesUnnoticed", 5),
-    ("ScrubsNothing", 38),
+    ("ScrubsNothing", 66),
     ("SnapshotsUnverified", 38),
     ("MinorityKeepsServing", 3),
     ("ComparesDifferentZxids", 3),
     ("CorruptServerAlwaysQuarantines", 38),
-    ("IgnoresPriorities", 11),
+    ("IgnoresPriorities", 139),
     ("TransfersBetweenEquals", 11),
 ];
