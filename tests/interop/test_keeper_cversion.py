@@ -58,7 +58,7 @@ def test_zookeepers_users_see_no_change(make_server):
     assert cversion(server) == 3
 
 
-def test_every_server_counts_across_restarts_and_snapshots(replicas):
+def test_every_server_counts_across_restarts_and_snapshots(replicas, make_server, tmp_path):
     first = replicas.add().with_secret()
     keeper.scale(replicas)
     change(first)
@@ -70,6 +70,8 @@ def test_every_server_counts_across_restarts_and_snapshots(replicas):
         replica.kill()
     keeper.scale(replicas)
     assert [cversion(replica) for replica in replicas] == [7] * 3
+    falconer("backup", tmp_path / "backup", "--server", first.hosts)
+    assert cversion(restore(tmp_path / "backup", make_server({"keeper.enabled": "true"})).start()) == 7
     assert next_number(first) == 2
     client = kazoo_client(first)
     client.delete("/p", recursive=True)

@@ -483,7 +483,10 @@ impl<'t> TxnApplier<'_, '_, 't> {
         self.state.digest_data(location, hashed, data);
         self.state.after_stat_change(location.handle, hashed);
         let (heap, root) = self.state.parts();
-        root.child_sets.add(heap, fields.parent, 1);
+        // A snapshot has counts only for nodes that have had a child created. The children of `/zookeeper` exist from the start.
+        if root.child_sets.is_counting && root.nodes.record(heap.mem(), fields.parent).creates != 0 {
+            root.child_sets.add(heap, fields.parent, 1);
+        }
         if makes_parent_busy(version as u32) {
             root.nodes.store_path(heap, root.nodes.numbered(heap.mem(), fields.parent), path::parent(path).unwrap_or(path));
         }
