@@ -159,7 +159,8 @@ def test_the_start_of_a_backup_has_no_later_write(make_server, tmp_path):
     server = start(with_admin_port(make_server))
     session = wire.open_session(server.port)
     session.create("/busy")
-    times = {}
+    stat = session.set_data("/busy", b"")
+    times = {stat.mzxid: stat.mtime}
     with Follower(tmp_path / "backup", "--server", server.hosts) as follower:
         while "following from" not in follower.log():
             stat = session.set_data("/busy", b"")
