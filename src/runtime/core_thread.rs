@@ -153,7 +153,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let report = |bytes| server.progress.set_done(bytes);
         let (hash_seed, snapshot_zxid) =
             (server_hash_seed(), recovered.snapshot.map(|snapshot| snapshot.position.zxid).unwrap_or_default());
-        let state = match preload.and_then(|begun| begun.finish(recovered.snapshot)) {
+        let state = match preload.and_then(|begun| begun.finish(&recovered, &server.feed)) {
             Some(state) => state,
             None => load_state(&*disk, &recovered, snapshot_zxid, hash_seed, report)
                 .map_err(|error| repair::restart_without_bad_snapshot(&disk, &config, &recovered, error))?,

@@ -1,8 +1,8 @@
 //! Speeds up startup by using several CPUs.
 //!
-//! The snapshot that the superblock names is loaded while recovery scans the log, and is used only if recovery selects it. Its chunks,
-//! and then the log's batches, are applied while the next ones are read and verified. Nodes are linked on all CPUs. A process that has
-//! just written the directory passes its tree instead.
+//! A loader thread builds the tree from the snapshot that the superblock names, and then applies the batches that recovery scans. The
+//! result is used only if recovery selects that snapshot. Chunks and batches are applied while the next ones are read and verified, and nodes
+//! are linked on all CPUs. A process that has just written the directory passes its tree instead.
 
 use crate::lifecycle::StartError;
 use crate::os::files::FileDisk;
@@ -10,13 +10,14 @@ use crate::os::sys::server_hash_seed;
 use crate::os::{memory, sys};
 use crate::progress::{LoadPhase, LoadProgress};
 use falconer_core::feed::FeedHub;
-use falconer_core::log::recovery::{RecoveredLog, SnapshotVerdict, named_snapshot};
+use falconer_core::log::ScannedBatches;
+use falconer_core::log::recovery::{ConcurrentLoad, RecoveredLog, named_snapshot};
 use falconer_core::log::snapshot::{self, SnapshotPointer};
 use falconer_core::tree::snapshot::{LoadJob, SnapshotLoader};
 use falconer_core::tree::{LogReplayer, TreeState};
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::Batch;
-use std::io;
+use falconer_wire::zxid::Zxid;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -42,36 +43,80 @@ pub(crate) enum SnapshotPreload {
 }
 
 impl SnapshotPreload {
-    /// Starts loading on a new thread, which reports its `progress`. Its verdict saves recovery from reading the file too.
-    pub(crate) fn begin(disk: Arc<FileDisk>, progress: Arc<LoadProgress>) -> io::Result<(SnapshotPreload, SnapshotVerdict)> {
-        let (on_verified, verified) = mpsc::channel();
+    /// Starts loading on a new thread, which reports its `progress` and applies no batch after `until`. Returns `None` if there is no
+    /// snapshot or no thread.
+    pub(crate) fn begin(disk: Arc<FileDisk>, until: Zxid, progress: Arc<LoadProgress>) -> Option<(SnapshotPreload, LoaderFeed)> {
+        let (pointer, cluster) = named_snapshot(&*disk)?;
+        if pointer.bytes >= HUGE_PAGES_FROM_BYTES {
+            memory::use_huge_pages();
+        }
+        progress.set_sizes(pointer.bytes, pointer.bytes);
+        let ((on_verified, verified), (sender, batches), (recycle, spares)) =
+            (mpsc::channel(), mpsc::sync_channel(READ_AHEAD), mpsc::channel());
+        let scanned = ScannedBatches::new(pointer.position, until);
+        let feed = LoaderFeed { scanned, sender, spares, verified, unreported: Some((progress.clone(), pointer.bytes)) };
         let load = move || {
-            let (pointer, cluster) = named_snapshot(&*disk)?;
-            if pointer.bytes >= HUGE_PAGES_FROM_BYTES {
-                memory::use_huge_pages();
-            }
-            progress.set_sizes(pointer.bytes, pointer.bytes);
             progress.begin(LoadPhase::ReadingSnapshot);
             let loader = read_snapshot(&disk, pointer, cluster, &progress)?;
             progress.begin(LoadPhase::BuildingTree);
             // Recovery may have failed already.
             let _ = on_verified.send(pointer);
-            Some((pointer, loader.finish_on(run_on_all_cpus).ok()?))
+            let (mut replayer, mut done_bytes) = (LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?), pointer.bytes);
+            progress.begin(LoadPhase::ReplayingLog);
+            for batch in batches {
+                replayer.apply(&batch);
+                done_bytes += batch.frame().len() as u64;
+                progress.set_done(done_bytes);
+                // Recovery may have ended.
+                let _ = recycle.send(batch.into_buffer());
+            }
+            Some((pointer, replayer.finish()))
         };
-        let loader = Builder::new().name("loader".into()).spawn(load)?;
-        Ok((SnapshotPreload::Loading(loader), Box::new(move || verified.recv().ok())))
+        Some((SnapshotPreload::Loading(Builder::new().name("loader".into()).spawn(load).ok()?), feed))
     }
 
-    /// Waits for the load, and returns the state if it starts from the `wanted` snapshot.
-    pub(crate) fn finish(self, wanted: Option<SnapshotPointer>) -> Option<TreeState> {
+    /// Waits for the load. Returns the state if it is part of the `recovered` history, and has skipped nothing that `feed` must record.
+    pub(crate) fn finish(self, recovered: &RecoveredLog, feed: &FeedHub) -> Option<TreeState> {
         match self {
             SnapshotPreload::Loading(loader) => {
                 let (pointer, state) = loader.join().expect("the loader thread panicked")?;
-                (Some(pointer) == wanted).then_some(state)
+                let until = recovered.committed.min(feed.unrecorded_after()).max(pointer.position.zxid);
+                (Some(pointer) == recovered.snapshot && state.applied() <= until).then_some(state)
             }
             SnapshotPreload::Loaded(state) => Some(*state),
         }
     }
+}
+
+/// Recovery's end of the channels to the loader thread.
+pub(crate) struct LoaderFeed {
+    scanned: ScannedBatches,
+    sender: mpsc::SyncSender<Batch>,
+    spares: mpsc::Receiver<AlignedBuf>,
+    verified: mpsc::Receiver<SnapshotPointer>,
+    /// The progress and the snapshot's size, until the log's size is added.
+    unreported: Option<(Arc<LoadProgress>, u64)>,
+}
+
+impl ConcurrentLoad for LoaderFeed {
+    fn on_frame(&mut self, frame: &[u8], log_bytes: u64) {
+        if let Some((progress, snapshot_bytes)) = self.unreported.take() {
+            progress.set_sizes(snapshot_bytes, snapshot_bytes + log_bytes);
+        }
+        self.scanned.push(frame, || spare(&self.spares));
+        while let Some(batch) = self.scanned.pop_committed() {
+            // The loader exits if the snapshot is corrupt.
+            let _ = self.sender.send(batch);
+        }
+    }
+
+    fn verdict(self) -> Option<SnapshotPointer> {
+        self.verified.recv().ok()
+    }
+}
+
+fn spare(spares: &mpsc::Receiver<AlignedBuf>) -> AlignedBuf {
+    spares.try_recv().unwrap_or_else(|_| AlignedBuf::with_capacity(0))
 }
 
 /// Stores the nodes of a snapshot while another thread reads and verifies its file. Returns `None` on any error, because the regular
@@ -117,7 +162,7 @@ pub(crate) fn run_on_all_cpus(jobs: Vec<LoadJob<'_>>) {
     });
 }
 
-/// Applies the committed batches after the snapshot that `state` was loaded from. Records those that the change files lack, and
+/// Applies the committed batches that `state` lacks. Records those that the change files lack, and
 /// calls `report` with the bytes read so far.
 pub(crate) fn replay_log(
     disk: &FileDisk,
@@ -126,16 +171,16 @@ pub(crate) fn replay_log(
     feed: &FeedHub,
     report: impl Fn(u64) + Send,
 ) -> Result<TreeState, StartError> {
-    if state.applied() == recovered.committed {
+    let after = state.applied();
+    if after == recovered.committed {
         return Ok(state);
     }
     let ((sender, batches), (recycle, spares)) = (mpsc::sync_channel(READ_AHEAD), mpsc::channel());
     let read = move || {
         // Undo the pinning inherited from the parent thread. A failure only slows startup.
         let _ = sys::stay_on(&sys::allowed_cpus());
-        let spare = || spares.try_recv().unwrap_or_else(|_| AlignedBuf::with_capacity(0));
-        let hand_on = |batch: &Batch| sender.send(batch.copy(spare())).expect("the receiver drains every batch");
-        recovered.replay(disk, recovered.committed, hand_on, |bytes, _total| report(bytes))
+        let hand_on = |batch: &Batch| sender.send(batch.copy(spare(&spares))).expect("the receiver drains every batch");
+        recovered.replay_after(disk, after, recovered.committed, hand_on, |bytes, _total| report(bytes))
     };
     std::thread::scope(|scope| {
         let reader = Builder::new().name("loader".into()).spawn_scoped(scope, read)?;

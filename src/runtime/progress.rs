@@ -10,7 +10,7 @@ use std::{fmt, io, thread};
 /// Interval between progress messages.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// The steps of a start, in order. The log is also checked while the snapshot is read.
+/// The steps of a start, in order. After a snapshot, the log is checked while it is replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LoadPhase {
     CheckingLog,
@@ -33,7 +33,7 @@ pub(crate) struct LoadProgress {
 struct LoadState {
     phase: LoadPhase,
     snapshot_bytes: u64,
-    /// Of the snapshot and then the log. The total includes the log once that is checked.
+    /// Of the snapshot and then the log. The total includes the log once its size is known.
     done_bytes: u64,
     total_bytes: u64,
     /// The time since the start at which `done_bytes` last changed.

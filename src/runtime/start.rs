@@ -36,7 +36,7 @@ use crate::resources::{ResourcePlan, SystemLimits};
 use crate::ring::IoBackend;
 use crate::zk_learners;
 use falconer_config::placement::ThreadPlacement;
-use falconer_core::feed::FeedHub;
+use falconer_core::feed::{FeedHub, newest_change_file};
 use falconer_core::log::recovery::RecoveredLog;
 use falconer_core::pipeline;
 use falconer_core::shard::SharedBudgets;
@@ -133,15 +133,18 @@ pub fn serve_full(
     let certificates = certificates::start(&server, &Arc::new(config.clone()))?;
     let http = http::start(server.clone(), disk.clone(), certificates.http.clone(), &config)?;
     server.progress.report_regularly()?;
+    crate::systemd::start(server.clone())?;
     let mut preload = None;
     let recovered = if let Some((recovered, state)) = prepared {
         preload = Some(SnapshotPreload::Loaded(Box::new(state)));
         recovered.next_run(false)
     } else {
         data_dir::recover(&disk, &config, is_new, || {
-            let (begun, verdict) = SnapshotPreload::begin(disk.clone(), server.progress.clone()).ok()?;
+            let may_record = core_config::feed_config(&config, &server.plan).always_buffer || server.plan.change_files.keep_ms > 0;
+            let until = newest_change_file(&*disk).unwrap_or(if may_record { Zxid::ZERO } else { Zxid::MAX });
+            let (begun, feed) = SnapshotPreload::begin(disk.clone(), until, server.progress.clone())?;
             preload = Some(begun);
-            Some(verdict)
+            Some(feed)
         })?
     };
     let recovered = recovered.salted(random()? as u64);
@@ -254,7 +257,6 @@ impl RunningServer {
         let state = DurableClusterState { cluster: promise.cluster, has_history, version: promise.version };
         let introduction = Arc::new(SharedClusterState::new(state));
         let queries = admin_server::handler::start(server.clone(), disk.clone(), introduction.clone(), &config)?;
-        crate::systemd::start(server.clone())?;
         let (commits, readers) = commit_ring(COMMIT_RING_SLOTS, count);
         let (waiting, first_views): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::channel()).unzip();
         let (submit_ends, submits): (Vec<_>, Vec<_>) = (0..count).map(|_| byte_ring(SUBMIT_RING_BYTES)).unzip();

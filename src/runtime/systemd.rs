@@ -14,7 +14,7 @@ use std::{io, thread};
 const QUORUM_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the thread, if a service manager listens. Call after the admin thread has started.
+/// Starts the thread, if a service manager listens.
 pub(crate) fn start(server: Arc<ServerShared>) -> io::Result<()> {
     if readiness::has_listener() {
         thread::Builder::new().name("notify".into()).spawn(move || report(&server))?;
@@ -23,6 +23,10 @@ pub(crate) fn start(server: Arc<ServerShared>) -> io::Result<()> {
 }
 
 fn report(server: &ServerShared) {
+    while server.admin_thread.get().is_none() {
+        server.progress.describe().into_iter().for_each(|progress| readiness::notify(&format!("STATUS=Not ready: {progress}")));
+        thread::sleep(POLL_INTERVAL);
+    }
     let (mut last_status, mut loaded_at, mut has_started) = (String::new(), None, false);
     loop {
         let stats = (!server.is_ready()).then(|| query_stats(server));

@@ -30,6 +30,16 @@ pub fn is_change_file(name: &str) -> bool {
     name.starts_with(PREFIX)
 }
 
+fn start_of(name: &str) -> Option<Zxid> {
+    u64::from_str_radix(name.strip_prefix(PREFIX)?, 16).ok().map(Zxid)
+}
+
+/// Returns the zxid after which the newest change file starts. Unless files are corrupt, no earlier change remains to be recorded.
+#[doc(hidden)]
+pub fn newest_change_file<D: Disk>(disk: &D) -> Option<Zxid> {
+    disk.list().ok()?.iter().filter_map(|name| start_of(name)).max()
+}
+
 /// The disk space of the change files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeFileLimits {
@@ -143,9 +153,9 @@ impl ChangeFiles {
     pub(super) fn open<D: Disk>(disk: &D) -> ChangeFiles {
         let mut found = ChangeFiles::default();
         for name in disk.list().unwrap_or_default() {
-            let Some(start) = name.strip_prefix(PREFIX).and_then(|digits| u64::from_str_radix(digits, 16).ok()) else { continue };
+            let Some(start) = start_of(&name) else { continue };
             let bytes = disk.open(&name).ok().flatten().and_then(|file| disk.len(&file).ok()).unwrap_or(0);
-            found.files.extend(Some(ChangeFile { start: Zxid(start), bytes, ..ChangeFile::default() }).filter(|file| file.name() == name));
+            found.files.extend(Some(ChangeFile { start, bytes, ..ChangeFile::default() }).filter(|file| file.name() == name));
         }
         found.truncate(disk, Zxid::MAX);
         found

@@ -52,17 +52,29 @@ impl RecoveredLog {
         &self,
         disk: &D,
         until: Zxid,
+        on_batch: impl FnMut(&Batch),
+        progress: impl FnMut(u64, u64),
+    ) -> Result<(), RecoveryError> {
+        self.replay_after(disk, self.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid), until, on_batch, progress)
+    }
+
+    /// Like [`RecoveredLog::replay`], but starts at `after`, which must be a batch boundary and not before the snapshot.
+    #[doc(hidden)]
+    pub fn replay_after<D: Disk>(
+        &self,
+        disk: &D,
+        after: Zxid,
+        until: Zxid,
         mut on_batch: impl FnMut(&Batch),
         mut progress: impl FnMut(u64, u64),
     ) -> Result<(), RecoveryError> {
-        let total = self.bytes_to_load();
-        let start = self.snapshot.map_or(Zxid::ZERO, |s| s.position.zxid);
-        let (mut replay, snapshot_bytes) = (LogReplay::new(start, until), self.snapshot_bytes());
+        let (total, first, mut replay) = (self.bytes_to_load(), self.segment_after(after), LogReplay::new(after, until));
+        let skipped_bytes = self.snapshot_bytes() + (first - self.first_segment) as u64 * self.superblock.segment_bytes;
         let take = |batch: Batch| {
             on_batch(&batch);
             Some(batch.into_buffer())
         };
-        replay.run(self, disk, self.first_segment, take, |done| progress(snapshot_bytes + done, total))?;
+        replay.run(self, disk, first, take, |done| progress(skipped_bytes + done, total))?;
         assert!(until < self.tail.zxid || replay.reached == self.tail.zxid, "replay must end at the recovered tail of the log");
         progress(total, total);
         Ok(())
@@ -71,14 +83,18 @@ impl RecoveredLog {
     /// Loads all batches from `after` to the tail into memory. `after` must be a batch boundary and not before the snapshot. With
     /// [`RecoveredLog::committed`], these are the logged batches that are not known to be committed.
     pub fn pending<D: Disk>(&self, disk: &D, after: Zxid) -> Result<Vec<Batch>, RecoveryError> {
-        let reaching = self.segments.iter().rposition(|segment| segment.header.base.zxid <= after).unwrap_or(0).max(self.first_segment);
         let mut batches = Vec::new();
         let take = |batch: Batch| {
             batches.push(batch);
             None
         };
-        LogReplay::new(after, Zxid::MAX).run(self, disk, reaching, take, |_| ())?;
+        LogReplay::new(after, Zxid::MAX).run(self, disk, self.segment_after(after), take, |_| ())?;
         Ok(batches)
+    }
+
+    /// Returns the index of the segment in which the log continues after `zxid`.
+    fn segment_after(&self, zxid: Zxid) -> usize {
+        self.segments.iter().rposition(|segment| segment.header.base.zxid <= zxid).unwrap_or(0).max(self.first_segment)
     }
 }
 

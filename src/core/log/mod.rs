@@ -48,6 +48,7 @@ pub mod repair;
 mod retention;
 mod room;
 mod scan;
+mod scanned;
 mod schedule;
 pub mod segment;
 mod slots;
@@ -70,4 +71,6 @@ pub use journal::{DiskFailure, Journal, JournalEffect, LogWriteBuffer, LogWriteI
 pub use repair as mend;
 #[doc(hidden)]
 pub use room::DiskRoom;
+#[doc(hidden)]
+pub use scanned::ScannedBatches;
 pub use superblock::{AckWatermark, EpochPromise};

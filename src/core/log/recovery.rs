@@ -216,16 +216,42 @@ pub(super) fn without_verdict(settled: impl FnOnce()) -> impl FnOnce() -> Option
     }
 }
 
-/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it returns a verdict, the log is scanned on the assumption
-/// that the snapshot is intact, and the inspection is repeated if it is not.
+/// Another thread that loads the [`named_snapshot`] while recovery scans the log.
+#[doc(hidden)]
+pub trait ConcurrentLoad {
+    /// Receives each batch after that snapshot, and the size of the segments that hold them. The scan may still fail later.
+    fn on_frame(&mut self, _frame: &[u8], _log_bytes: u64) {}
+
+    /// See [`SnapshotVerdict`].
+    fn verdict(self) -> Option<SnapshotPointer>;
+}
+
+impl ConcurrentLoad for SnapshotVerdict {
+    fn verdict(self) -> Option<SnapshotPointer> {
+        self()
+    }
+}
+
+/// Like [`sync_and_inspect_beside`], for a thread that needs no batches.
 #[doc(hidden)]
 pub fn sync_and_inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<SnapshotVerdict>) -> Result<RecoveredLog, RecoveryError> {
+    sync_and_inspect_beside(disk, settled)
+}
+
+/// Like [`inspect`], but reads stable storage. For `settled`, see [`open_as`]. If it starts a load, the log is scanned on the assumption
+/// that the snapshot is intact, and the inspection is repeated if it is not.
+#[doc(hidden)]
+pub fn sync_and_inspect_beside<D: Disk, L: ConcurrentLoad>(
+    disk: &D,
+    settled: impl FnOnce() -> Option<L>,
+) -> Result<RecoveredLog, RecoveryError> {
     sync_and_drop_caches(disk)?;
-    if let Some(verdict) = settled()
+    if let Some(mut load) = settled()
         && let Some((named, _)) = named_snapshot(disk)
     {
-        let found = inspect_with(disk, read_superblock(disk)?, Some(named), OLDER_SEGMENTS_SCANNED);
-        if verdict() == Some(named) {
+        let on_frame = &mut |frame: &[u8], log_bytes| load.on_frame(frame, log_bytes);
+        let found = inspect_with(disk, read_superblock(disk)?, Some((named, on_frame)), OLDER_SEGMENTS_SCANNED);
+        if load.verdict() == Some(named) {
             return found;
         }
     }
@@ -270,20 +296,24 @@ pub fn inspect<D: Disk>(disk: &D) -> Result<RecoveredLog, RecoveryError> {
     inspect_with(disk, read_superblock(disk)?, None, usize::MAX)
 }
 
-/// Takes the result of [`read_superblock`]. `intact`: a snapshot whose file need not be verified. Of the segments before the snapshot, at
-/// most `older_scanned_max` are read.
+/// A snapshot whose file need not be verified, and the [`ConcurrentLoad::on_frame`] of its reader.
+type LoadingSnapshot<'a> = (SnapshotPointer, &'a mut dyn FnMut(&[u8], u64));
+
+/// Takes the result of [`read_superblock`]. Of the segments before the snapshot, at most `older_scanned_max` are read.
 pub(super) fn inspect_with<D: Disk>(
     disk: &D,
     (superblock, spare): (Superblock, usize),
-    intact: Option<SnapshotPointer>,
+    loading: Option<LoadingSnapshot<'_>>,
     older_scanned_max: usize,
 ) -> Result<RecoveredLog, RecoveryError> {
     let slots = SegmentSlots::read(disk, &superblock)?;
     let snapshots = SnapshotFiles::list(disk, &superblock)?;
+    let (intact, mut on_frame) = loading.unzip();
     let start = choose_start(disk, &superblock, &slots, &snapshots, intact)?;
     let floor = start.snapshot.map_or(LogPosition::default(), |s| s.position);
     let (older, needed) = slots.run.split_at(start.first_segment);
-    let mut log = scan_log(disk, &superblock, needed, floor)?;
+    let log_bytes = needed.len() as u64 * superblock.segment_bytes;
+    let mut log = scan_log(disk, &superblock, needed, floor, |frame| on_frame.iter_mut().for_each(|pass| pass(frame, log_bytes)))?;
     for slot in &slots.unreadable {
         check_no_hidden_frames(disk, &superblock, *slot, slots.run.last(), log.tail.zxid)?;
     }

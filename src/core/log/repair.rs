@@ -38,7 +38,13 @@ pub fn open<D: Disk>(disk: &D, is_new: bool, settled: impl FnOnce()) -> Result<R
 /// The part of [`open`] that modifies nothing.
 #[doc(hidden)]
 pub fn inspect<D: Disk>(disk: &D, settled: impl FnOnce() -> Option<SnapshotVerdict>) -> Result<RecoveredLog, RecoveryError> {
-    match sync_and_inspect(disk, settled) {
+    accept_repairable(disk, sync_and_inspect(disk, settled))
+}
+
+/// Turns corruption that peers can repair into a result with a [`CorruptRange`].
+#[doc(hidden)]
+pub fn accept_repairable<D: Disk>(disk: &D, inspected: Result<RecoveredLog, RecoveryError>) -> Result<RecoveredLog, RecoveryError> {
+    match inspected {
         Err(RecoveryError::Corrupt(corruption)) => match scan_for_repair(disk, &corruption)? {
             Some(found) => Ok(found),
             None => Err(RecoveryError::Corrupt(corruption)),

@@ -50,11 +50,13 @@ pub(super) fn open<'d, D: Disk>(disk: &'d D, superblock: &Superblock, slot: u32)
 }
 
 /// Verifies checksums and the hash chain across the segments in `run`. `floor` is the snapshot's position, or the start of the history.
+/// `on_frame` receives each batch after it.
 pub(super) fn scan_log<D: Disk>(
     disk: &D,
     superblock: &Superblock,
     run: &[SegmentHeader],
     floor: LogPosition,
+    mut on_frame: impl FnMut(&[u8]),
 ) -> Result<ScannedLog, RecoveryError> {
     let mut log = ScannedLog {
         tail: floor,
@@ -69,7 +71,7 @@ pub(super) fn scan_log<D: Disk>(
         positions: vec![run.first().map_or(floor, |first| first.base)],
     };
     for (index, header) in run.iter().enumerate() {
-        log.segment(disk, superblock, header, run.get(index + 1), floor)?;
+        log.segment(disk, superblock, header, run.get(index + 1), floor, &mut on_frame)?;
     }
     // The superblock's snapshot was taken from this log too, even if its file is unusable.
     let mut snapshots = std::iter::once(floor).chain(superblock.snapshot.map(|pointer| pointer.position));
@@ -91,6 +93,7 @@ impl ScannedLog {
         header: &SegmentHeader,
         next: Option<&SegmentHeader>,
         floor: LogPosition,
+        on_frame: &mut impl FnMut(&[u8]),
     ) -> Result<(), RecoveryError> {
         let slot = header.slot;
         let mut reader = open(disk, superblock, slot)?;
@@ -102,6 +105,7 @@ impl ScannedLog {
                 ScanStep::Batch(batch, frame) => {
                     if batch.first_zxid > floor.zxid {
                         self.since.add(&batch, frame.len() as u64);
+                        on_frame(frame);
                     }
                     self.committed = self.committed.max(batch.committed);
                     self.positions.push(scan.position);

@@ -7,6 +7,7 @@ use super::random;
 use crate::config::{Config, DataDirConfig};
 use crate::lifecycle::{self, StartError};
 use crate::os::files::FileDisk;
+use crate::preload::LoaderFeed;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::{self, FormatOptions, RecoveredLog, RecoveryError};
 use falconer_core::log::superblock::{self, Superblock};
@@ -20,7 +21,7 @@ pub(super) fn recover(
     disk: &FileDisk,
     config: &Config,
     is_new: bool,
-    settled: impl FnOnce() -> Option<recovery::SnapshotVerdict>,
+    settled: impl FnOnce() -> Option<LoaderFeed>,
 ) -> Result<RecoveredLog, StartError> {
     lifecycle::pause_after_repeated_restarts();
     // Recovery reports why a superblock is unreadable.
@@ -37,7 +38,8 @@ pub(super) fn recover(
         config.ensemble.iter().flat_map(|ensemble| &ensemble.servers).any(|peer| peer.id != config.server.id && !peer.observer);
     // The ensemble may have grown since the configuration was written.
     let has_peers = lists_peers || config.ensemble.is_some() && superblock.is_some_and(|superblock| superblock.has_seen_peers());
-    let found = match if has_peers { repair::inspect(disk, settled) } else { recovery::sync_and_inspect(disk, settled) } {
+    let inspected = recovery::sync_and_inspect_beside(disk, settled);
+    let found = match if has_peers { repair::accept_repairable(disk, inspected) } else { inspected } {
         Ok(found) => found,
         Err(RecoveryError::Unformatted { directory }) => {
             if zookeeper_files(&config.data).next().is_some() {
