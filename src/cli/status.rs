@@ -1,6 +1,7 @@
 //! `falconer status`: prints a table of all servers of an ensemble, followed by the problems that `admin::findings` detects.
 
 use crate::Exit;
+use crate::backup::startup_progress;
 use crate::connection::ClientConnection;
 use crate::error::CliError;
 use crate::output::{CommandOutput, print};
@@ -65,7 +66,10 @@ pub fn run(arguments: &StatusCommand) -> Exit {
     if arguments.ready {
         return ready(&addresses, &options);
     }
-    let found = survey::report(&addresses, &options);
+    let mut found = survey::report(&addresses, &options);
+    for seen in found.servers.iter_mut().filter(|seen| seen.status.is_none()) {
+        seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience).or(seen.error.take());
+    }
     let wrong = found.findings();
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));

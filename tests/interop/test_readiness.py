@@ -1,9 +1,12 @@
 """A server is ready when it serves clients and counts for the quorum. Every signal says so, and `status` gives the cause if it is not."""
 
+import http.server
 import itertools
 import shutil
 import signal
 import socket
+import subprocess
+import threading
 import urllib.error
 import urllib.request
 
@@ -92,6 +95,25 @@ def test_systemd_does_not_wait_for_a_quorum(site):
         assert falconer(site.servers[1], "status", "--ready").returncode == 0
         site.kill(2, 3)
         assert any(message.startswith("STATUS=Not ready") for message in messages)
+
+
+@pytest.mark.parametrize(("host", "is_reported"), [("127.0.0.1", True), ("127.0.0.2", False)])
+def test_the_status_gives_the_progress_that_the_admin_port_of_the_host_reports(host, is_reported):
+    """A real start is too fast to be observed."""
+    progress = "177 of 1056 MiB, reading the snapshot, about 11 s left"
+
+    class Starting(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(503)
+            self.end_headers()
+            self.wfile.write(f"loading data: {progress}\n".encode())
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Starting) as admin:
+        threading.Thread(target=admin.serve_forever, daemon=True).start()
+        command = [servers.BINARY, "status", "--timeout=10s", "--server", f"{host}:{servers.free_port()}"]
+        status = subprocess.run(command, env={"FALCONER_HTTP": f"127.0.0.1:{admin.server_port}"}, capture_output=True, text=True)
+        admin.shutdown()
+    assert (status.returncode, progress in status.stdout, "Start it" in status.stdout) == (1, is_reported, not is_reported), status
 
 
 def advice(site, number):

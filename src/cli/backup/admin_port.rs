@@ -8,13 +8,17 @@ use super::endpoint::AdminEndpoint;
 use super::http_client::{AdminCredentials, AdminRoute, HttpClient};
 use crate::access::ClientSettings;
 use crate::error::CliError;
-use crate::tls_options::TlsOptions;
+use crate::tls_options::{TlsOptions, host};
 use crate::typed_flags::TypedFlags;
 use clap::Args;
 use falconer_runtime::config::{Password, TlsFiles};
+use falconer_runtime::survey::port_of;
+use rustls::ClientConfig;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+const DEFAULT_CLIENT_PORT: u16 = 2181;
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 /// Timeout of connecting and of discovery, for commands without `--timeout`.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -149,6 +153,18 @@ impl AdminPort {
             None => Ok(self.token_file.clone().map_or_else(|| AdminCredentials::Local(Default::default()), AdminCredentials::TokenFile)),
         }
     }
+}
+
+/// Returns the progress of a starting server, whose client port is still closed and cannot name the admin port. That must be the only one
+/// on the host in `$FALCONER_HTTP`, or else both ports must have their defaults.
+pub(crate) fn startup_progress(address: &str, tls: Option<&Arc<ClientConfig>>, timeout: Duration) -> Option<String> {
+    let urls = variable("FALCONER_HTTP").or_else(|| (port_of(address) == DEFAULT_CLIENT_PORT).then(|| DEFAULT_URL.into()))?;
+    let endpoints = urls.split(',').filter_map(|url| AdminEndpoint::parse(url.trim(), tls).ok());
+    let host_of = |address: &str| host(address).replace("localhost", "127.0.0.1");
+    let on_host: Vec<_> = endpoints.filter(|endpoint| host_of(&endpoint.address) == host_of(address)).collect();
+    let [endpoint] = on_host.try_into().ok()?;
+    let http = HttpClient::new(vec![AdminRoute::Named(endpoint)], None, AdminCredentials::Local(Default::default()), timeout);
+    http.ok()?.startup_progress()
 }
 
 fn discovered(ports: &ClientPorts) -> Vec<AdminRoute> {

@@ -190,6 +190,14 @@ impl HttpClient {
         })
     }
 
+    /// Returns the progress that a starting server gives as the reason why it is not ready.
+    pub(super) fn startup_progress(&self) -> Option<String> {
+        let port = self.resolve(self.routes.first()?).ok()?;
+        let request = AdminRequest { method: Method::GET, path: "/readyz", view: None, authorization: None, timeout: self.timeout };
+        let text = read_text(self.body(&port, self.send(&port, &request).ok()?, false).ok()?, &port).ok()?;
+        text.lines().next().filter(|line| line.starts_with("loading data")).map(Into::into)
+    }
+
     /// Sends a DELETE to one server, and never repeats it.
     pub(crate) fn delete(&self, path: &str) -> Result<(), CliError> {
         self.authorized(&self.pin()?.port, Method::DELETE, path, None).map(drop)

@@ -31,7 +31,7 @@ mod take;
 mod token;
 mod verify;
 
-pub(crate) use admin_port::AdminPort;
+pub(crate) use admin_port::{AdminPort, startup_progress};
 pub(crate) use destination::write_request_bytes;
 pub(crate) use format::FileFormat;
 pub(crate) use history::{Diff, HistoryCommand};

@@ -215,6 +215,10 @@ impl FindingList {
             true => (Severity::Broken, ""),
             false => (Severity::Warning, " Until it is back, the ensemble tolerates one failure fewer."),
         };
+        if let Some(progress) = why.strip_prefix("loading data") {
+            let advice = format!("Progress{progress}. It will serve clients when loading completes.");
+            return self.add(severity, format!("{name} is loading its data."), advice);
+        }
         if ["TLS", "certificate", "cipher"].iter().any(|word| why.contains(word)) {
             let advice = "Check --tls-ca and --tls-cert; `falconer tls check HOST:PORT` finds the cause.";
             return self.add(severity, format!("{name} is running, but cannot be queried: {why}."), advice);
