@@ -270,6 +270,27 @@ def test_large_writes_wait_or_fail_within_512_mib(memory_limit, make_server, fee
     wire.eventually(lambda: client.code(wire.CREATE, wire.create_record("/again", value)) == wire.OK)
 
 
+@needs_root
+@pytest.mark.time_limit(180)
+def test_unread_large_responses_right_after_large_writes_stay_within_512_mib(memory_limit, make_server):
+    settings = {"jute.maxbuffer": 65 * MIB, "maxSessionTimeout": 600_000}
+    server, value = make_server(SETTINGS | settings, prefix=memory_limit(512)).start(), os.urandom(MIB) * 64
+    writer = wire.open_session(server.port, timeout_ms=600_000)
+    writer.sock.settimeout(120)
+    for path in ("/0", "/1", "/2"):
+        writer.create(path, value)
+    for _ in range(3):
+        readers = [wire.open_session(server.port, timeout_ms=600_000) for _ in range(8)]
+        writer.delete("/2")
+        wire.eventually(lambda: writer.code(wire.CREATE, wire.create_record("/2", value)) == wire.OK)
+        for reader in readers:
+            reader.send(wire.GET_DATA, wire.path_watch("/1"))
+        time.sleep(1)
+        for reader in readers:
+            reader.sock.close()
+    assert writer.get_data("/0")[0] == value
+
+
 @slow
 @needs_root
 def test_one_address_gets_half_of_the_planned_sessions(memory_limit, make_server):

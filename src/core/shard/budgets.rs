@@ -22,6 +22,7 @@ pub struct SharedBudgets {
     memory: Option<ServerMemory>,
     /// What large writes have reserved of that memory.
     reserved_bytes: AtomicU64,
+    reads_paced_until_ms: AtomicU64,
 }
 
 struct ServerMemory {
@@ -32,7 +33,7 @@ struct ServerMemory {
 
 impl SharedBudgets {
     /// Creates budgets under which large requests and responses get only what the tree leaves of `bytes`. `resident_bytes` measures the
-    /// process, and is called only for large writes.
+    /// process, and is called only for large writes and the large reads that follow them.
     pub fn with_memory(bytes: u64, resident_bytes: fn() -> u64) -> SharedBudgets {
         SharedBudgets { memory: Some(ServerMemory { bytes, resident_bytes }), ..SharedBudgets::default() }
     }
@@ -135,6 +136,14 @@ impl ShardBudgets {
 
     pub(super) fn release(&self, bytes: u64) {
         self.shared.reserved_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    pub(super) fn pace_reads_until(&self, until_ms: u64) {
+        self.shared.reads_paced_until_ms.fetch_max(until_ms, Relaxed);
+    }
+
+    pub(super) fn reads_paced_until_ms(&self) -> u64 {
+        self.shared.reads_paced_until_ms.load(Relaxed)
     }
 
     /// Publishes this shard's usage. Returns whether that of the other shards has changed.

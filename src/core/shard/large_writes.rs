@@ -2,14 +2,17 @@
 //!
 //! Such a write is copied several times on its way into the tree, which no fixed share could cover on a small server. It therefore reserves
 //! that memory from what the tree leaves. It waits while other large writes hold the memory, and is rejected if there is not enough.
+//! For some time afterwards, large responses also wait for free memory.
 
 use super::client_limit::ClientLimit;
 use super::conn::{ClientConn, QueuedRequest};
 use super::context::ShardContext;
 use super::scheduler::WaitReason;
+use super::submits::STAGED_BYTES_MIN;
 use crate::conn_id::ConnId;
+use crate::cost;
 use falconer_wire::code::Code;
-use falconer_wire::limits::OUTPUT_BYTES_MAX;
+use falconer_wire::limits::{GATHERED_BYTES_MAX, OUTPUT_BYTES_MAX};
 use falconer_wire::response;
 use falconer_wire::txn::Origin;
 
@@ -95,7 +98,10 @@ impl LargeWrites {
             // The request itself is resident already, and the rest is not needed at once.
             held.waits_until_ms.take_if(|_| ctx.budgets.has_free(bytes / 2));
             match held.waits_until_ms {
-                None => return Ok(true),
+                None => {
+                    ctx.budgets.pace_reads_until(ctx.now_ms + RESIDENT_WAIT_MS);
+                    return Ok(true);
+                }
                 Some(until_ms) if ctx.now_ms < until_ms => return Err(retry),
                 Some(_) => {}
             }
@@ -128,6 +134,27 @@ impl LargeWrites {
 }
 
 impl ShardContext {
+    /// Delays a large response while the copies of recent large writes, or the snapshot that they triggered, hold the memory for it.
+    #[inline]
+    pub(super) fn pace_large_read(&self, conn: &ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
+        let frame_bytes_max = self.config.bounds.frame_bytes_max;
+        if frame_bytes_max <= STAGED_BYTES_MIN || self.now_ms >= self.budgets.reads_paced_until_ms() {
+            return Ok(());
+        }
+        if !self.scheduler.may_decode(frame) {
+            return Err(WaitReason::Iteration);
+        }
+        let bytes = match cost::held_reply_bytes(&self.state, conn.session, frame, 0) {
+            ..=STAGED_BYTES_MIN => return Ok(()),
+            // The estimate stops there.
+            GATHERED_BYTES_MAX.. => frame_bytes_max.max(GATHERED_BYTES_MAX),
+            bytes => bytes,
+        };
+        // A held read would take the memory later. The second half is for other shards, and for a snapshot that has yet to start.
+        let may_serve = conn.pending.is_empty() && self.budgets.has_free(2 * bytes as u64);
+        if may_serve { Ok(()) } else { Err(WaitReason::Until(self.now_ms + RETRY_MS)) }
+    }
+
     /// Returns the memory that the tree leaves for large requests and responses.
     fn spare_bytes(&self) -> u64 {
         self.budgets.memory_bytes().saturating_sub(self.state.data_bytes() + self.state.node_count() as u64 * NODE_BYTES)

@@ -44,6 +44,7 @@ impl Shard {
         if !self.ctx.may_serve(conn, frame) {
             return Err(WaitReason::Iteration);
         }
+        self.ctx.pace_large_read(conn, frame)?;
         if frame.len() > SET_WATCHES_CHUNK_BYTES && matches!(op, opcode::SET_WATCHES | opcode::SET_WATCHES2) {
             return self.set_watches_in_chunks(conn, frame);
         }
