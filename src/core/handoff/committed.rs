@@ -21,6 +21,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Enough for most multis, whose output would otherwise be reallocated several times per batch.
+const TXN_CHANGES_RESERVED: usize = 16;
+
 /// An applied batch and its results, shared by all shards.
 pub struct CommittedBatch {
     batch: Option<Arc<Batch>>,
@@ -135,7 +138,8 @@ impl CommittedBatch {
         let mut recorder = feed.filter(|feed| feed.is_recording()).map(|feed| ChangeRecorder::new(state, &batch, feed.copy_bytes_max()));
         let (count, total) = (batch.header().count as usize, batch.txns().map(|txn| txn.changes().len().max(1)).sum());
         let (mut steps, mut results, mut changes) = (Vec::with_capacity(count), Vec::with_capacity(total), Vec::with_capacity(total));
-        let (mut applied, mut ahead) = (ApplyOutput::default(), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
+        let (mut applied, mut ahead) =
+            (ApplyOutput::with_capacity(total.min(TXN_CHANGES_RESERVED)), TxnPrefetcher::new(batch.txns().map(|txn| txn.changes())));
         let mut previous = None;
         for txn in batch.txns() {
             let paths = ahead.step(state);

@@ -427,10 +427,18 @@ impl ClientConn {
 
     /// Pops the oldest pending request if it is a held one. Returns its frame, identities and arrival time.
     pub fn next_held(&mut self) -> Option<(Vec<u8>, Rc<Identities>, u64)> {
+        let mut frame = Vec::new();
+        self.next_held_into(&mut frame).map(|(ids, at_us)| (frame, ids, at_us))
+    }
+
+    /// Like [`ClientConn::next_held`], but replaces the contents of `frame`.
+    pub(super) fn next_held_into(&mut self, frame: &mut Vec<u8>) -> Option<(Rc<Identities>, u64)> {
         let head = self.pending.pop_front_if(|p| matches!(p, QueuedRequest::Held { .. }))?;
         let QueuedRequest::Held { bytes, reply_bytes, ids, at_us } = head else { unreachable!("only a held request is popped") };
         self.held_reply_bytes -= reply_bytes;
-        Some((self.take_held(bytes), ids, at_us))
+        frame.clear();
+        self.move_held(bytes, frame);
+        Some((ids, at_us))
     }
 
     /// Records a submitted request. Its response will contain `echo`.
@@ -442,13 +450,20 @@ impl ClientConn {
 
     /// Takes the held bytes of the request that was just popped from the FIFO.
     pub fn take_held(&mut self, bytes: usize) -> Vec<u8> {
+        let mut frame = Vec::new();
+        self.move_held(bytes, &mut frame);
+        frame
+    }
+
+    fn move_held(&mut self, bytes: usize, out: &mut Vec<u8>) {
         let (front, back) = self.held.as_slices();
-        let frame = [&front[..bytes.min(front.len())], &back[..bytes.saturating_sub(front.len())]].concat();
+        out.reserve(bytes);
+        out.extend_from_slice(&front[..bytes.min(front.len())]);
+        out.extend_from_slice(&back[..bytes.saturating_sub(front.len())]);
         self.held.drain(..bytes);
         if self.held.is_empty() && self.held.capacity() > INPUT_SLACK_BYTES {
             self.held = VecDeque::new();
         }
-        frame
     }
 
     /// Returns the next sequence number, in the format of [`Origin::sequence`].

@@ -149,7 +149,7 @@ impl Shard {
         } else if !self.delivery.try_catch_up(&mut self.ctx, conn) {
             return;
         }
-        let limit = self.ctx.config.bounds.output_bytes_max;
+        let (limit, mut frame) = (self.ctx.config.bounds.output_bytes_max, Vec::new());
         loop {
             if (conn.unsent() >= limit || conn.backlog.has_placeholder()) && conn.ordered_work == 0 {
                 return;
@@ -157,7 +157,7 @@ impl Shard {
             if self.ctx.close_if_output_exceeded(conn) {
                 return;
             }
-            let Some((frame, ids, at_us)) = conn.next_held() else { return };
+            let Some((ids, at_us)) = conn.next_held_into(&mut frame) else { return };
             self.serve_read(conn, &frame, &ids, at_us);
         }
     }

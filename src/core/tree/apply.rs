@@ -49,6 +49,12 @@ pub struct ApplyOutput<'t> {
     pub has_skipped: bool,
 }
 
+impl ApplyOutput<'_> {
+    pub(crate) fn with_capacity(changes: usize) -> Self {
+        ApplyOutput { results: Vec::with_capacity(changes), changes: Vec::with_capacity(changes), has_skipped: false }
+    }
+}
+
 /// The result of one change, as of immediately after it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpResult {

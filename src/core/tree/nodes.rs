@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(super) const ROOT: u32 = 0;
 /// A parent stores its whole path once it has had this many children, or a child has had this many versions.
 /// Unit tests have small trees, and must reach it too.
-pub(super) const BUSY_PARENT_CHANGES: u32 = if cfg!(test) { 2 } else { 32 };
+pub(super) const BUSY_PARENT_CHANGES: u32 = if cfg!(test) { 2 } else { 8 };
 /// A longer path is never stored.
 const STORED_PATH_BYTES_MAX: usize = 1024;
 /// The records and blocks of this many parents fill a second-level cache. Unit tests must exceed it too.

@@ -13,6 +13,8 @@ use std::sync::Arc;
 const HELD_SKIPPED_MAX: usize = 8;
 /// Maximum number of versions reclaimed per publish. A slow reader can leave many behind.
 const RECLAIMED_PER_VERSION: usize = 4;
+/// The objects that a small batch retires.
+const SMALL_STACK: usize = 32;
 
 /// A reader's reference to a version, which keeps `V` alive.
 pub(super) type VersionRef<V> = Arc<V>;
@@ -68,11 +70,13 @@ pub(super) struct VersionTracker<V, T> {
     published: VecDeque<PublishedVersion<V, T>>,
     /// The retired objects of the newest version, until it has a successor.
     retired: BlockStack<T>,
+    /// The emptied stack of a reclaimed version. With small batches, allocating one is much of the cost of a version.
+    spare: Option<BlockStack<T>>,
 }
 
 impl<V, T> VersionTracker<V, T> {
     pub(super) fn new() -> VersionTracker<V, T> {
-        VersionTracker { published: VecDeque::new(), retired: BlockStack::with_capacity(0) }
+        VersionTracker { published: VecDeque::new(), retired: BlockStack::with_capacity(0), spare: None }
     }
 
     /// Adds a version and returns the reference for its readers. Numbers must ascend.
@@ -80,7 +84,9 @@ impl<V, T> VersionTracker<V, T> {
         debug_assert!(self.published.back().is_none_or(|last| last.number < number), "versions are published in order");
         if let Some(last) = self.published.back_mut() {
             // The next version probably retires about as much.
-            let next = BlockStack::with_capacity(self.retired.len());
+            let wanted = self.retired.len();
+            let fits = |spare: &BlockStack<T>| (wanted..=4 * wanted.max(SMALL_STACK)).contains(&spare.top.capacity());
+            let next = self.spare.take().filter(fits).unwrap_or_else(|| BlockStack::with_capacity(wanted.max(SMALL_STACK)));
             last.retired = std::mem::replace(&mut self.retired, next);
         }
         let version = Arc::new(version);
@@ -122,7 +128,7 @@ impl<V, T> VersionTracker<V, T> {
                 }
             }
             if gone.retired.len() == 0 {
-                self.published.remove(at);
+                self.spare = self.published.remove(at).map(|version| version.retired);
                 reclaimed += 1;
             }
         }

@@ -1,6 +1,8 @@
 //! Quorum rules: majorities, weights and groups, as in ZooKeeper's `group.N` and `weight.N`. A quorum is more than half of the weight in
 //! more than half of the groups with non-zero weight.
 
+use smallvec::SmallVec;
+
 /// A server that votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Voter {
@@ -77,7 +79,7 @@ impl Ensemble {
 
     /// Returns the highest value that a quorum has reached, or the default if there is none.
     pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(u16) -> T) -> T {
-        let values: Vec<(u16, T)> = self.voters.iter().map(|v| (v.server, value(v.server))).collect();
+        let values: SmallVec<[(u16, T); 7]> = self.voters.iter().map(|v| (v.server, value(v.server))).collect();
         let of = |server| values.iter().find(|(s, _)| *s == server).map_or(T::default(), |(_, v)| *v);
         values.iter().map(|(_, v)| *v).filter(|v| self.is_quorum(|server| of(server) >= *v)).max().unwrap_or_default()
     }
