@@ -8,7 +8,6 @@
 use crate::zab::message::EncodedPeerMessage;
 use falconer_wire::batch::LogPosition;
 use falconer_wire::zxid::Zxid;
-use std::sync::Arc;
 
 const QUERY: u8 = 30;
 const REPLY: u8 = 31;
@@ -44,8 +43,7 @@ impl DigestMessage {
                 (REPLY, round, [&[2][..], &digest.to_le_bytes()].concat())
             }
         };
-        let length = (9 + body.len() as u32).to_le_bytes();
-        EncodedPeerMessage { head: Arc::new([&length[..], &[kind], &round.to_le_bytes(), &body].concat()), batch: None }
+        EncodedPeerMessage::extension(kind, &[&round.to_le_bytes(), &body])
     }
 
     /// Decodes a frame without its length prefix. Returns `None` if it is malformed.

@@ -8,7 +8,6 @@ use crate::zab::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::members::Members;
 use falconer_wire::{mutant, version};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// A loaded tree takes at most about this many times the size of its snapshot.
 const SNAPSHOT_EXPANSION: usize = 2;
@@ -34,8 +33,10 @@ impl MemoryLimits {
     const UNLIMITED: MemoryLimits = MemoryLimits { tree_bytes: usize::MAX, peak_bytes: usize::MAX };
 
     fn encode(self) -> EncodedPeerMessage {
-        let fields = [&[MemoryLimits::KIND][..], &(self.tree_bytes as u64).to_le_bytes(), &(self.peak_bytes as u64).to_le_bytes()].concat();
-        EncodedPeerMessage { head: Arc::new([&(fields.len() as u32).to_le_bytes()[..], &fields].concat()), batch: None }
+        EncodedPeerMessage::extension(
+            MemoryLimits::KIND,
+            &[&(self.tree_bytes as u64).to_le_bytes(), &(self.peak_bytes as u64).to_le_bytes()],
+        )
     }
 
     /// Decodes a frame without its length prefix.

@@ -17,7 +17,6 @@ use falconer_wire::members::{Member, Members};
 use falconer_wire::mutant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 
 /// A server's configured list and the newest membership in its log. Sent when a link comes up, and when either changes.
 ///
@@ -39,10 +38,8 @@ impl ListAnnouncement {
 
     fn encode(&self) -> EncodedPeerMessage {
         let text = format!("{}\0{}", self.configured, self.membership.as_ref().map(Members::to_string).unwrap_or_default());
-        let length = (2 + text.len() as u32).to_le_bytes();
         let flags = u8::from(self.is_authoritative) | u8::from(self.started_with_data) << 1;
-        let head = [&length[..], &[ListAnnouncement::KIND, flags], text.as_bytes()].concat();
-        EncodedPeerMessage { head: Arc::new(head), batch: None }
+        EncodedPeerMessage::extension(ListAnnouncement::KIND, &[&[flags], text.as_bytes()])
     }
 
     /// Decodes a frame without its length prefix.

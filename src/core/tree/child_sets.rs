@@ -28,12 +28,9 @@ impl ChildSets {
         if self.is_counting { self.counts.get(mem, &parent.to_be_bytes()).unwrap_or(0) as u32 } else { 0 }
     }
 
-    /// Adds to the count of `parent`, which wraps as `cversion` does.
+    /// Adds to the count of `parent`, which wraps as `cversion` does. Call only while counting.
     #[inline]
     pub(super) fn add(&mut self, heap: &mut Heap, parent: u32, sets: u32) {
-        if !self.is_counting {
-            return;
-        }
         let key = parent.to_be_bytes();
         match self.counts.get(heap.mem(), &key) {
             Some(count) => self.counts.set(heap, &key, (count as u32).wrapping_add(sets).into()),

@@ -233,9 +233,15 @@ impl EncodedPeerMessage {
         self.batch = Some(batch);
     }
 
+    /// Encodes a frame of a `kind` that no [`PeerMessage`] uses.
+    pub(crate) fn extension(kind: u8, fields: &[&[u8]]) -> EncodedPeerMessage {
+        let fields = fields.concat();
+        EncodedPeerMessage { head: Arc::new([&(1 + fields.len() as u32).to_le_bytes()[..], &[kind], &fields].concat()), batch: None }
+    }
+
     /// Encodes the announcement of a large request.
     pub(super) fn large_request() -> EncodedPeerMessage {
-        EncodedPeerMessage { head: Arc::new([&1u32.to_le_bytes()[..], &[LARGE_REQUEST]].concat()), batch: None }
+        EncodedPeerMessage::extension(LARGE_REQUEST, &[])
     }
 
     /// Encodes a repair response.

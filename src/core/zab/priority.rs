@@ -8,7 +8,6 @@ use super::context::ZabContext;
 use super::message::{EncodedPeerMessage, PeerDecodeError};
 use falconer_wire::version;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The priority of a server that announces none.
 pub const DEFAULT_PRIORITY: u32 = 1;
@@ -43,9 +42,8 @@ impl PriorityAnnouncement {
     pub const KIND: u8 = 43;
 
     fn encode(&self) -> EncodedPeerMessage {
-        let mut fields = [&[Self::KIND][..], &self.priority.to_le_bytes(), &[self.asks_to_lead.into()]].concat();
-        fields.extend(self.links.iter().flat_map(|server| server.to_le_bytes()));
-        EncodedPeerMessage { head: Arc::new([&(fields.len() as u32).to_le_bytes()[..], &fields].concat()), batch: None }
+        let links: Vec<u8> = self.links.iter().flat_map(|server| server.to_le_bytes()).collect();
+        EncodedPeerMessage::extension(Self::KIND, &[&self.priority.to_le_bytes(), &[self.asks_to_lead.into()], &links])
     }
 
     /// Decodes a frame without its length prefix.
