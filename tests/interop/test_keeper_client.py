@@ -2,12 +2,14 @@
 
 import contextlib
 import importlib.util
+import socket
 import subprocess
 import sys
 
 import keeper
 import pytest
 import wire
+from sessions import end, kazoo_client
 
 pytestmark = [
     pytest.mark.falconer_only("ClickHouse needs operations of Keeper"),
@@ -120,3 +122,24 @@ def test_an_altered_named_collection_reaches_the_other_server(tmp_path):
             for key, statement in steps.items():
                 assert first(statement) == ""
                 wire.eventually(lambda key=key: key in second("SELECT mapKeys(collection) FROM system.named_collections"), every_s=0.5)
+
+
+@pytest.mark.parametrize("stops_leader", [True, False])
+def test_a_clean_stop_removes_the_ephemeral_nodes_of_clickhouse(tmp_path, stops_leader):
+    """Kafka is the only engine that registers an ephemeral node without a ClickHouse server. Its broker never responds."""
+    with keeper.Replicas() as replicas, socket.create_server(("127.0.0.1", 0)) as broker:
+        for _ in range(3):
+            replicas.add().with_secret()
+        leader = keeper.scale(replicas)
+        stopped = next(one for one in replicas if (one is leader) == stops_leader)
+        witness = kazoo_client(next(one for one in replicas if one is not stopped))
+        witness.add_auth("digest", "user:password")
+        with clickhouse(tmp_path, [stopped]) as run:
+            engine = f"Kafka('127.0.0.1:{broker.getsockname()[1]}', 'topic', 'group', 'CSV')"
+            create = f"CREATE TABLE d.k (x UInt32) ENGINE = {engine} SETTINGS kafka_keeper_path = '/k', kafka_replica_name = 'a'"
+            assert run("SET allow_experimental_kafka_offsets_storage_in_keeper = 1", create) == ""
+            wire.eventually(lambda: witness.exists("/k/replicas/a/is_active"))
+            assert stopped.terminate()[0] == 0
+            # The session would last for 100 seconds.
+            wire.eventually(lambda: not witness.retry(witness.exists, "/k/replicas/a/is_active"))
+        end(witness)
