@@ -12,6 +12,7 @@ use crate::process::{ProcessEffect, ProcessSettings, SimProcess, waiting_config}
 use crate::scenario::Scenario;
 use crate::server_list::SimServerList;
 use falconer_core::conn_id::ConnId;
+use falconer_core::log::DiskRoom;
 use falconer_core::log::disk::Disk;
 use falconer_core::log::recovery::{self, FormatOptions};
 use falconer_core::log::repair::{self, MissingBatch};
@@ -394,6 +395,9 @@ impl World {
             return self.at(until_us, event);
         }
         let Some(mut process) = machine.process.take() else { return };
+        if let Some(free_bytes) = machine.disk.free_bytes() {
+            process.pipeline.set_disk_room(DiskRoom { free_bytes, holds_snapshots: true });
+        }
         f(self, &mut process);
         process.carry_out();
         // While its disk is slow, the views stay pinned, as they would by slow backups.

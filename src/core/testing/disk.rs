@@ -43,6 +43,8 @@ struct Inode {
     volatile: Vec<VolatileOp>,
     /// For each block, the number of the operation that last wrote it.
     written: Vec<u64>,
+    /// The bytes at the end that take no disk space.
+    released_bytes: u64,
 }
 
 /// Like `Vec::resize` with zeros, which in a debug build writes one byte at a time.
@@ -71,6 +73,10 @@ impl Inode {
         self.written[blocks].fill(op);
     }
 
+    fn allocated_bytes(&self) -> u64 {
+        (self.current.len() as u64).saturating_sub(self.released_bytes)
+    }
+
     fn push(&mut self, op: VolatileOp) {
         Inode::apply(&mut self.current, &op);
         self.volatile.push(op);
@@ -93,6 +99,7 @@ struct SimDiskState {
     fault: Option<(u64, DiskFault)>,
     off: bool,
     full: bool,
+    capacity_bytes: Option<u64>,
     /// Number of reads that succeed before one fails.
     read_fails_in: Option<u64>,
     rng: SimRng,
@@ -122,6 +129,21 @@ impl SimDiskState {
             }
         }
         if allocates && self.full { Err(Errno::ENOSPC) } else { Ok(None) }
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Some(self.capacity_bytes?.saturating_sub(self.names.values().map(|inode| self.inodes[*inode].allocated_bytes()).sum()))
+    }
+
+    /// Gives a file the space up to `end`, if the disk has it.
+    fn claim(&mut self, file: SimFile, end: u64) -> Result<(), Errno> {
+        let needed_bytes = end.saturating_sub(self.inodes[file.0].allocated_bytes());
+        if self.free_bytes().is_some_and(|free_bytes| needed_bytes > free_bytes) {
+            return Err(Errno::ENOSPC);
+        }
+        let released_bytes = &mut self.inodes[file.0].released_bytes;
+        *released_bytes = released_bytes.saturating_sub(needed_bytes);
+        Ok(())
     }
 
     fn readable(&self) -> Result<(), Errno> {
@@ -200,6 +222,7 @@ impl SimDisk {
             fault: None,
             off: false,
             full: false,
+            capacity_bytes: None,
             read_fails_in: None,
             rng: SimRng::new(seed),
         }))
@@ -262,6 +285,18 @@ impl SimDisk {
     /// Sets whether allocations fail with ENOSPC.
     pub fn set_full(&self, full: bool) {
         self.0.borrow_mut().full = full;
+    }
+
+    /// Limits the total size of the files.
+    #[doc(hidden)]
+    pub fn set_capacity(&self, bytes: u64) {
+        self.0.borrow_mut().capacity_bytes = Some(bytes);
+    }
+
+    /// Returns `None` if the disk has no limit.
+    #[doc(hidden)]
+    pub fn free_bytes(&self) -> Option<u64> {
+        self.0.borrow().free_bytes()
     }
 
     /// Recovers from [`DiskFault::Full`].
@@ -360,6 +395,7 @@ impl Disk for SimDisk {
         let mut inner = self.0.borrow_mut();
         let fault = inner.strike(true)?;
         if !matches!(fault, Some(DiskFault::Error(_))) {
+            inner.claim(*file, bytes)?;
             inner.inodes[file.0].push(VolatileOp::Length(bytes));
         }
         outcome(fault)
@@ -384,6 +420,7 @@ impl Disk for SimDisk {
             Some(DiskFault::Error(_)) => inner.rng.roll() as usize % (buf.len() + 1),
             _ => buf.len(),
         };
+        inner.claim(*file, offset + done as u64)?;
         let ops = inner.ops;
         inner.inodes[file.0].stamp(offset, done, ops);
         inner.inodes[file.0].push(VolatileOp::Write { offset, bytes: buf[..done].to_vec() });
@@ -416,7 +453,12 @@ impl Disk for SimDisk {
     }
 
     fn release_from(&self, file: &SimFile, offset: u64) -> Result<(), Errno> {
-        self.write_at(file, offset, &vec![0; self.len(file)?.saturating_sub(offset) as usize])
+        let bytes = self.len(file)?.saturating_sub(offset);
+        // Zeroing the range must not need space.
+        self.0.borrow_mut().inodes[file.0].released_bytes = 0;
+        self.write_at(file, offset, &vec![0; bytes as usize])?;
+        self.0.borrow_mut().inodes[file.0].released_bytes = bytes;
+        Ok(())
     }
 
     fn sync_names(&self) -> Result<(), Errno> {

@@ -97,7 +97,11 @@ fn many_seeds_hold_every_invariant_and_cover_rare_paths() {
 
 /// Runs three voters and five clients with a single fault after one second.
 fn one_fault(seed: u64, fault: SimFault, end_ms: u64) -> SimReport {
-    run(SimPlan {
+    run(plan_with(seed, fault, end_ms))
+}
+
+fn plan_with(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
+    SimPlan {
         seed,
         story: None,
         voters: 3,
@@ -129,7 +133,7 @@ fn one_fault(seed: u64, fault: SimFault, end_ms: u64) -> SimReport {
         rollback_protection: false,
         scrubs: false,
         faults: vec![(1000, fault)],
-    })
+    }
 }
 
 fn slow_leader(seed: u64, factor: u64, for_ms: u64, end_ms: u64) -> SimReport {
@@ -180,6 +184,62 @@ fn a_graceful_stop_leaves_no_request_unanswered() {
         assert_eq!(unanswered(server, |server, down_ms| SimFault::Stop { server, down_ms }), 0, "server {server}");
     }
     assert!(unanswered(0, |server, down_ms| SimFault::Kill { server, down_ms }) > 0, "clients have requests in flight");
+}
+
+/// Frequent snapshots, and a log that grows for lagging peers. A rollback enables that, even if it is never due.
+fn retaining_plan(seed: u64, fault: SimFault, end_ms: u64) -> SimPlan {
+    let faults = vec![(1000, fault), (1_000_000, SimFault::RollBack { server: 1, down_ms: 1 })];
+    SimPlan { snapshot_txns: 15, faults, ..plan_with(seed, fault, end_ms) }
+}
+
+/// Like [`run`], but calls `observe` after each event of the fault phase.
+fn run_observed(mut world: World, mut observe: impl FnMut(&World)) {
+    while let Some(Reverse((at_us, _, event))) = world.queue.pop_if_before(world.plan.duration_ms * 1000) {
+        world.now_us = at_us;
+        world.handle(event);
+        observe(&world);
+    }
+    world.settle();
+}
+
+fn pipeline_of(world: &World, server: u16) -> Option<&falconer_core::pipeline::Pipeline> {
+    world.machines[&server].process.as_ref().map(|process| &process.pipeline)
+}
+
+fn snapshot_of(world: &World, server: u16) -> Option<Zxid> {
+    Some(pipeline_of(world, server)?.journal().superblock().snapshot?.position.zxid)
+}
+
+#[test]
+fn a_learner_that_is_slower_than_the_snapshot_interval_needs_one_snapshot() {
+    for seed in 0..3 {
+        let mut plan = retaining_plan(seed, SimFault::Replace { server: 3, down_ms: 300 }, 2500);
+        plan.faults.push((1290, SimFault::SlowDisk { server: 3, factor: 25, for_ms: 400 }));
+        let (mut installed, mut overtaken) = (BTreeSet::new(), false);
+        run_observed(World::new(plan), |world| {
+            if pipeline_of(world, 3).is_some_and(|pipeline| pipeline.is_installing()) && world.now_ms() > 1000 {
+                installed.insert(snapshot_of(world, 3));
+                overtaken |= snapshot_of(world, 1).min(snapshot_of(world, 2)) > snapshot_of(world, 3);
+            }
+        });
+        assert_eq!((installed.len(), overtaken), (1, true), "seed {seed}: {installed:?}");
+    }
+}
+
+/// The checker fails the run if a write is rejected.
+#[test]
+fn a_stopped_voter_does_not_fill_the_small_disks_of_the_others() {
+    for seed in 0..2 {
+        let used_bytes_max = |capacity_bytes| {
+            let world = World::new(retaining_plan(seed, SimFault::Stop { server: 3, down_ms: 2000 }, 3500));
+            world.machines.values().for_each(|machine| machine.disk.set_capacity(capacity_bytes));
+            let mut free_bytes = capacity_bytes;
+            run_observed(world, |world| free_bytes = free_bytes.min(world.machines[&1].disk.free_bytes().expect("the disk has a limit")));
+            capacity_bytes - free_bytes
+        };
+        let small_bytes = used_bytes_max(1 << 30) - 2 * SEGMENT_BYTES;
+        assert!(used_bytes_max(small_bytes) < small_bytes, "seed {seed}");
+    }
 }
 
 #[test]

@@ -1,18 +1,13 @@
 //! Corruption tests: corrupt durable data is reported and never silently dropped, and data that was not durable is truncated.
 
-use crate::log::ScannedBatches;
 use crate::log::disk::Disk;
 use crate::log::loss::describe_loss;
-use crate::log::recovery::{ConcurrentLoad, RecoveryError, inspect, open, sync_and_inspect, sync_and_inspect_beside};
+use crate::log::recovery::{RecoveryError, inspect, open, sync_and_inspect};
 use crate::log::segment::{SegmentHeader, file_name};
-use crate::log::snapshot::SnapshotPointer;
 use crate::log::superblock::Superblock;
 use crate::testing::disk::SimDisk;
 use crate::testing::log_model::{LogModel, LogTestServer, SEGMENT_BYTES, batch_of, start};
-use falconer_wire::aligned::AlignedBuf;
-use falconer_wire::batch::LogPosition;
 use falconer_wire::limits::BLOCK_BYTES;
-use falconer_wire::zxid::Zxid;
 
 /// Builds a history that ends cleanly: every batch is acknowledged and a durability mark follows.
 fn settled_log(seed: u64, steps: u32) -> (SimDisk, LogModel) {
@@ -251,48 +246,6 @@ fn a_snapshot_is_trusted_only_if_its_reader_confirms_it() {
     assert_eq!(inspect_with(Some(pointer)), intact, "a confirmed snapshot is not read again");
     assert_eq!(inspect_with(None), inspect(&disk));
     assert_ne!(inspect_with(None), intact);
-}
-
-struct EarlyReader<'a> {
-    pointer: SnapshotPointer,
-    scanned: ScannedBatches,
-    applied: &'a mut Vec<LogPosition>,
-}
-
-impl ConcurrentLoad for EarlyReader<'_> {
-    fn on_frame(&mut self, frame: &[u8], _log_bytes: u64) {
-        self.scanned.push(frame, || AlignedBuf::with_capacity(0));
-        self.applied.extend(std::iter::from_fn(|| self.scanned.pop_committed()).map(|batch| batch.position()));
-    }
-
-    fn verdict(self) -> Option<SnapshotPointer> {
-        Some(self.pointer)
-    }
-}
-
-#[test]
-fn batches_applied_during_the_scan_and_the_rest_are_the_committed_log() {
-    let mut early_count = 0;
-    for (disk, _) in (1..40).map(|seed| settled_log(seed, 80)) {
-        let found = inspect(&disk).unwrap();
-        let Some(pointer) = found.snapshot else { continue };
-        let mut expected = Vec::new();
-        found.replay(&disk, found.committed, |batch| expected.push(batch.position()), |_, _| ()).unwrap();
-        let foreign = LogPosition { chain: !pointer.position.chain, ..pointer.position };
-        let limits = expected.iter().map(|position| position.zxid).chain([Zxid::ZERO, Zxid::MAX]);
-        for (start, until) in limits.map(|until| (pointer.position, until)).chain([(foreign, Zxid::MAX)]) {
-            let mut applied = Vec::new();
-            let reader = EarlyReader { pointer, scanned: ScannedBatches::new(start, until), applied: &mut applied };
-            let found = sync_and_inspect_beside(&disk, || Some(reader)).unwrap();
-            assert!(applied.iter().all(|position| position.zxid <= until && start != foreign));
-            assert!(until != Zxid::MAX || start == foreign || applied == expected, "nothing is left to read again");
-            early_count += applied.len();
-            let after = applied.last().unwrap_or(&pointer.position).zxid;
-            found.replay_after(&disk, after, found.committed, |batch| applied.push(batch.position()), |_, _| ()).unwrap();
-            assert_eq!(applied, expected);
-        }
-    }
-    assert!(early_count > 20, "{early_count}");
 }
 
 #[test]

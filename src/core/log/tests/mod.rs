@@ -8,6 +8,7 @@ mod growth;
 mod repair;
 mod replication;
 mod room;
+mod scanned;
 mod space;
 mod staleness;
 mod superblock;
