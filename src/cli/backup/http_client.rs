@@ -194,7 +194,7 @@ impl HttpClient {
     pub(super) fn startup_progress(&self) -> Option<String> {
         let port = self.resolve(self.routes.first()?).ok()?;
         let request = AdminRequest { method: Method::GET, path: "/readyz", view: None, authorization: None, timeout: self.timeout };
-        let text = read_text(self.body(&port, self.send(&port, &request).ok()?, false).ok()?, &port).ok()?;
+        let text = read_text(self.reader(self.send(&port, &request).ok()?), &port).ok()?;
         text.lines().next().filter(|line| line.starts_with("loading data")).map(Into::into)
     }
 
@@ -370,13 +370,7 @@ impl HttpClient {
 
     /// Returns the body of a successful response, and turns any other into an error.
     fn body(&self, port: &ResolvedEndpoint, response: Response<Incoming>, sent_credentials: bool) -> Result<ResponseBody<'_>, CliError> {
-        let status = response.status();
-        let body = ResponseBody {
-            runtime: &self.runtime,
-            body: response.into_body(),
-            chunk: Bytes::new(),
-            stall_timeout: self.stall_timeout.get(),
-        };
+        let (status, body) = (response.status(), self.reader(response));
         if status == StatusCode::OK {
             return Ok(body);
         }
@@ -390,6 +384,10 @@ impl HttpClient {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => CliError::NoServer(why),
             _ => CliError::Failed(why),
         })
+    }
+
+    fn reader(&self, response: Response<Incoming>) -> ResponseBody<'_> {
+        ResponseBody { runtime: &self.runtime, body: response.into_body(), chunk: Bytes::new(), stall_timeout: self.stall_timeout.get() }
     }
 
     fn send(&self, port: &ResolvedEndpoint, request: &AdminRequest<'_>) -> Result<Response<Incoming>, CliError> {
