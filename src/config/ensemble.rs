@@ -79,8 +79,19 @@ impl EnsembleConfig {
 
     /// Returns the hosts and ports on which this server listens for peers, its primary address first.
     pub fn listen_places(&self) -> Vec<(&str, u16)> {
+        self.places_of(self.own())
+    }
+
+    /// Returns where this server also listens if its list omits it: at its `line` in the membership. Other omitted members have no other way
+    /// to reach it, and an election may need all voters.
+    #[doc(hidden)]
+    pub fn former_places<'a>(&self, line: &'a ServerConfig) -> Vec<(&'a str, u16)> {
+        if self.is_unlisted && (self.authenticates || is_on_loopback(line)) { self.places_of(line) } else { Vec::new() }
+    }
+
+    fn places_of<'a>(&self, server: &'a ServerConfig) -> Vec<(&'a str, u16)> {
         let mut places = Vec::new();
-        for (host, port) in self.own().places() {
+        for (host, port) in server.places() {
             let place = (if self.listen_everywhere { "0.0.0.0" } else { host }, port);
             if !places.contains(&place) {
                 places.push(place);
@@ -118,7 +129,7 @@ pub(crate) fn find_own(listed: &[ListedMember], own_id: u16, defined_at: &str) -
 }
 
 /// Returns an entry for a member that the list removes. It runs on until the removal is committed, because its vote and its agreement may
-/// be needed. The list no longer says where it listens, so it takes any port and dials its peers.
+/// be needed. The list no longer says where it listens, so it takes any port, and later its [`EnsembleConfig::former_places`].
 pub(crate) fn unlisted_entry(listed: &[ListedMember], own_id: u16) -> ListedMember {
     let host = if listed.iter().all(|l| is_on_loopback(&l.server)) { "127.0.0.1" } else { "0.0.0.0" };
     let server = ServerConfig { observer: true, ..ServerConfig::new(own_id, host.into(), 0) };

@@ -35,7 +35,7 @@ use falconer_core::tree::{TreeDamage, TreeView};
 use falconer_core::watch::WatchFilter;
 use falconer_core::watch::WatchTableCursor;
 use falconer_core::zookeeper::election::ReportedLeader;
-use falconer_wire::members::Members;
+use falconer_wire::members::{Member, Members};
 use falconer_wire::record::AuthId;
 use falconer_wire::zxid::Zxid;
 use std::collections::BTreeMap;
@@ -278,6 +278,8 @@ pub(crate) struct ServerShared {
     pub(crate) load_permit: LoadPermit,
     rates: Mutex<Arc<RateLimiter>>,
     started: Instant,
+    /// This server's line in the membership that it has loaded, if it has one.
+    pub(crate) loaded_line: OnceLock<Member>,
     /// Set when the admin port is open.
     pub(crate) admin_address: OnceLock<SocketAddr>,
     /// Set when the admin thread runs.
@@ -315,6 +317,7 @@ impl ServerShared {
             load_permit: LoadPermit::default(),
             rates: Mutex::default(),
             started: Instant::now(),
+            loaded_line: OnceLock::new(),
             admin_address: OnceLock::new(),
             admin_thread: OnceLock::new(),
         })

@@ -166,7 +166,12 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         getrandom::fill(&mut seed).expect("cannot get random bytes from the kernel");
         let seed = u128::from_le_bytes(seed);
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
+        let committed = node_config.members.known.clone();
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
+        if let Some(line) = committed.iter().chain(node.replication_view(true).membership).find_map(|members| members.get(config.server.id))
+        {
+            server.loaded_line.get_or_init(|| line.clone());
+        }
         node.set_write_rules(keeper.rules);
         node.set_leader_priority(server.extra.leader_priority);
         node.set_peak_bytes_max(server.plan.peak_bytes() as usize);

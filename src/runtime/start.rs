@@ -42,7 +42,7 @@ use falconer_core::pipeline;
 use falconer_core::shard::SharedBudgets;
 use falconer_core::shard::rates::RateLimiter;
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DOWN_RING_SLOTS, SHARDS_MAX, SUBMIT_RING_BYTES};
-use falconer_wire::members::Members;
+use falconer_wire::members::{Member, Members};
 use falconer_wire::zxid::Zxid;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -234,7 +234,6 @@ struct RunningServer {
     backlog: u32,
     cores: Vec<CoreThread>,
     milestones: mpsc::Receiver<LifecycleEvent>,
-    started: Instant,
 }
 
 impl RunningServer {
@@ -336,7 +335,6 @@ impl RunningServer {
             backlog,
             cores,
             milestones,
-            started: Instant::now(),
         })
     }
 
@@ -406,7 +404,7 @@ impl RunningServer {
     /// take long, so that clients and operators can learn the server's state.
     fn join(&mut self) -> Result<(), StartError> {
         let Some((config, credentials)) = &self.links else { return Ok(()) };
-        let config = match links_config(config, credentials.clone()) {
+        let config = match links_config(config, credentials.clone(), self.server.loaded_line.get()) {
             Err(error @ StartError::Resolve { .. }) => {
                 if !std::mem::replace(&mut self.resolve_failure_logged, true) {
                     tracing::warn!(%error, "waiting for this server's address to resolve before joining the ensemble");
@@ -430,7 +428,7 @@ impl RunningServer {
         if self.standalone {
             self.accept_clients()?;
         }
-        tracing::info!(elapsed_ms = self.started.elapsed().as_millis() as u64, "server started");
+        tracing::info!(elapsed_ms = self.server.now().ms, "server started");
         logging::announce(format_args!("serving clients on {}", self.listeners));
         readiness::notify("READY=1");
         Ok(())
@@ -475,13 +473,20 @@ fn audit_log(config: &Config) -> Result<Option<AuditLog>, StartError> {
 const SILENT_TIMEOUTS: u64 = 5;
 
 /// Builds the configuration of the peer links.
-fn links_config(config: &Config, credentials: Arc<SharedPeerCredentials>) -> Result<PeerConnectorConfig, StartError> {
+fn links_config(
+    config: &Config,
+    credentials: Arc<SharedPeerCredentials>,
+    loaded_line: Option<&Member>,
+) -> Result<PeerConnectorConfig, StartError> {
     let ensemble = config.ensemble.as_ref().expect("only a server of an ensemble has links");
     let resolve = |place: (&str, u16)| {
         let found = place.to_socket_addrs().and_then(|mut found| found.next().ok_or_else(|| io::ErrorKind::NotFound.into()));
         found.map_err(|error| StartError::Resolve { host: place.0.to_string(), error })
     };
-    let listen = ensemble.listen_places().into_iter().map(resolve).collect::<Result<_, _>>()?;
+    let mut listen: Vec<_> = ensemble.listen_places().into_iter().map(resolve).collect::<Result<_, _>>()?;
+    let former = loaded_line.into_iter().flat_map(|line| ensemble.former_places(line)).flat_map(resolve);
+    // The address may no longer be this host's. The server then still dials its peers.
+    listen.extend(former.filter(|address| std::net::TcpListener::bind(address).is_ok()));
     let peers = ensemble.peers().map(PeerAddress::from);
     Ok(PeerConnectorConfig {
         server: config.server.id,

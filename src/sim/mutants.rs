@@ -93,6 +93,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("StopIgnoresLinks", "the leader may be stopped although the other voters cannot reach each other"),
     ("StopIgnoresFullDisks", "a server may be stopped although the quorum then includes a full disk"),
     ("RemovedServerCannotAgree", "the file of a server that a list removes does not count as agreement"),
+    ("RemovedServerDoesNotListen", "a member whose list omits it does not listen at its address in the membership"),
     ("RecoversOnlyKnownCommits", "recovery from one server drops the writes that it does not know to be committed"),
     ("RecoveryKeepsClusterId", "a recovered ensemble accepts servers that have their old data"),
     ("RecoveryReusesEpochs", "a recovered ensemble uses epochs that its survivor has missed"),

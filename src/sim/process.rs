@@ -33,7 +33,7 @@ use falconer_core::zab::positions::Positions;
 use falconer_core::zab::{ZabConfig, ZabStartState};
 use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::limits::{COMMIT_RING_SLOTS, DISK_LAG_BYTES_MAX, LARGE_STEP_NODES, PEER_WINDOW_BYTES, READ_WORK_MAX, TURN_WORK_MAX};
-use falconer_wire::members::Members;
+use falconer_wire::members::{Member, Members};
 use falconer_wire::zxid::Zxid;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -286,7 +286,9 @@ impl SimProcess {
         };
         let thread = |lane| (lane, SimThread { tasks: VecDeque::new(), busy: false, worker: LaneWorker::new(disk.clone()) });
         let known = tree.view().members().and_then(|text| Members::parse(text).ok());
-        let mut node = Sequencer::new(node_config(settings, boot, known), start, now.ms);
+        let mut node = Sequencer::new(node_config(settings, boot, known.clone()), start, now.ms);
+        let loaded_line = known.iter().chain(node.replication_view(true).membership).find_map(|members| members.get(settings.server));
+        let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
         settings.priority.into_iter().for_each(|priority| node.set_leader_priority(priority));
         let medium = (journal.durable(), journal.superblock().promise().epoch);
         let feed = Arc::new(FeedHub::new(feed_config(settings)));
@@ -308,7 +310,7 @@ impl SimProcess {
             medium,
             notices: VecDeque::new(),
             links: SimPeerLinks::default(),
-            roster: roster(settings, found.tail.zxid > Zxid::ZERO),
+            roster,
             turn_us: None,
             outs: Vec::new(),
             stops: false,
@@ -562,11 +564,12 @@ impl SimShard {
     }
 }
 
-fn roster(settings: &ProcessSettings, has_history: bool) -> Option<(Roster, (String, u16))> {
+fn roster(settings: &ProcessSettings, loaded_line: Option<&Member>, has_history: bool) -> Option<(Roster, (String, u16))> {
     let (own, members) = (settings.server, settings.members.as_ref().filter(|_| settings.edits_list)?);
     let peers = members.servers().iter().filter(|server| server.id != own).map(PeerAddress::from).collect();
+    let line = members.get(own).or(loaded_line.filter(|_| !falconer_wire::mutant!(RemovedServerDoesNotListen)));
     // A server without a line listens on a port that no peer knows.
-    Some((Roster::new(own, peers, true, has_history), (format!("s{own}"), members.get(own).map_or(0, |line| line.peer_port))))
+    Some((Roster::new(own, peers, true, has_history), (format!("s{own}"), line.map_or(0, |line| line.peer_port))))
 }
 
 fn auth_config() -> AuthConfig {

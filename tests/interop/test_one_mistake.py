@@ -137,6 +137,24 @@ def test_a_leader_that_an_edit_removes_accepts_the_new_servers(site):
         site.kill(1, 2, 3)
 
 
+def test_removed_servers_reach_each_other_for_an_election_that_needs_all_voters(site):
+    site.settings["replication.rollback_protection"] = "true"
+    site.start(3)
+    site.wait_for_membership(3)
+    site.kill(1)
+    client = kazoo_client(site.servers[site.leader()])
+    client.retry(client.ensure_path, "/missed")
+    end(client)
+    site.kill(2, 3)
+    for number in (1, 2, 3):
+        site.restart(number, 1)
+    site.wait_for_membership(1)
+    site.kill(2, 3)
+    client = kazoo_client(site.servers[1])
+    assert client.retry(client.exists, "/missed")
+    end(client)
+
+
 def test_a_member_whose_limit_blocks_writes_can_be_removed(site):
     site.settings |= {"reconfigEnabled": "true", "DigestAuthenticationProvider.superDigest": SUPER}
     for number in (1, 2, 3):
