@@ -199,11 +199,13 @@ class Run:
 
 
 def results_of(make_server, seed, binaries):
-    retention = {} if seed % 2 else {"feed.retention_s": 86_400}
-    server = make_server(SETTINGS | retention | {"jute.maxbuffer": 8 * MB, "audit.enable": "true"})
+    server = make_server(SETTINGS | {"jute.maxbuffer": 8 * MB, "audit.enable": "true"})
     server.settings["audit.file"] = server.home / "audit.log"
     run, results = Run(server), []
     for steps, binary in zip(sequence(seed), binaries, strict=True):
+        # Release 0.1.0 rejects this key.
+        if seed % 2 == 0 and binary != RELEASES.get("0.1.0"):
+            server.settings["feed.retention_s"] = 86_400
         run.start(binary)
         results += run.run(steps)
         server.terminate()
