@@ -15,6 +15,7 @@ mod digest;
 pub mod doctor;
 mod ensemble;
 mod ensemble_files;
+mod ensemble_prompt;
 mod error;
 mod export;
 mod import;

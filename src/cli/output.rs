@@ -284,6 +284,10 @@ pub(crate) fn kind(stat: &Stat) -> &'static str {
     }
 }
 
+pub(crate) fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,14 +2,12 @@
 
 use crate::Exit;
 use crate::backup::startup_progress;
-use crate::connection::ClientConnection;
 use crate::error::CliError;
-use crate::output::{CommandOutput, print};
+use crate::output::{counted, print};
 use crate::table::aligned;
 use crate::tls_options::TlsOptions;
 use clap::Args;
 use falconer_runtime::admin::findings::{Finding, Severity, SurveyedServer, verdict};
-use falconer_runtime::admin::membership;
 use falconer_runtime::admin::report::EnsembleReport;
 use falconer_runtime::admin::status::{DiskUsage, LearnerStatus, ServerStatus};
 use falconer_runtime::admin::stop_check::check_stop;
@@ -115,27 +113,6 @@ fn ready(addresses: &[String], options: &SurveyOptions) -> Exit {
         writeln!(text, "{address} is {}.", Escaped(problem.as_deref().unwrap_or("ready"))).expect("a string");
     }
     print(text, exit)
-}
-
-/// Names an ensemble, its address and its current content, for a prompt.
-pub(crate) fn describe_ensemble(address: &str, status: &ServerStatus) -> String {
-    let members: Vec<String> = membership::servers(&status.membership).into_iter().map(|server| server.peer_address).collect();
-    let kind = if members.is_empty() && status.mode == "standalone" { "standalone server" } else { "ensemble" };
-    let id = status.cluster_id.as_ref().map_or(String::new(), |id| format!(" {}", id.get(..8).unwrap_or(id)));
-    let members = if members.is_empty() { String::new() } else { format!(" with the members {}", members.join(", ")) };
-    format!("{kind}{id} at {address}{members}, which holds {} at zxid {}", counted(status.nodes, "node"), status.zxid)
-}
-
-/// Asks the user to confirm `change`. On a terminal, the prompt names the ensemble that `to` is connected to.
-pub(crate) fn confirm_on(to: &ClientConnection, change: &str, out: &mut CommandOutput) -> Result<(), CliError> {
-    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        let address = &to.access().server;
-        let survey_options = SurveyOptions { patience: STATUS_TIMEOUT, tls: to.access().tls_config()? };
-        let mut named = address.split('/').next().unwrap_or_default().split(',');
-        let status = named.find_map(|server| survey::status(server.trim(), &survey_options).ok().filter(|status| status.serving));
-        stderr_line!("target: {}", status.map_or_else(|| address.clone(), |status| describe_ensemble(address, &status)));
-    }
-    out.confirm(change)
 }
 
 const BOLD: &str = "\x1b[1m";
@@ -249,10 +226,6 @@ pub(crate) fn behind(learner: &LearnerStatus) -> String {
 /// Formats the free space of a disk.
 pub(crate) fn free(disk: &DiskUsage) -> String {
     format!("{} ({} %)", bytes(disk.free_bytes), disk.free_percent())
-}
-
-fn counted(count: u64, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a size in KiB, MiB or GiB.

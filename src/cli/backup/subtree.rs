@@ -4,11 +4,11 @@
 //! Ephemeral nodes, their ancestors and `/zookeeper` are never deleted.
 
 use crate::connection::ClientConnection;
+use crate::ensemble_prompt::confirm_on;
 use crate::error::CliError;
 use crate::output::CommandOutput;
 use crate::path::{child, join};
 use crate::progress::NodeProgress;
-use crate::status::confirm_on;
 use crate::transfer::plan::{ChangeCounts, ChangePlan, RejectedChange};
 use crate::transfer::sequence::{CounterAdvance, CounterOptions, counter, parent, suffix};
 use crate::transfer::{NodeParts, Subtree, SubtreeEntry, reports_types, stats};

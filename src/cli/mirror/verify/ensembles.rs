@@ -2,10 +2,10 @@
 
 use super::census::Census;
 use crate::connection::ClientConnection;
+use crate::ensemble_prompt::describe_ensemble;
 use crate::error::CliError;
 use crate::mirror::endpoint::MirrorEndpoint;
 use crate::path::child;
-use crate::status::describe_ensemble;
 use crate::transfer::sequence::{counter, parent, sequence_number, unwrapped_counter};
 use falconer_client::address::split_chroot;
 use falconer_runtime::admin::findings::SurveyedServer;
