@@ -8,8 +8,8 @@ import sys
 
 import keeper
 import pytest
+import sessions
 import wire
-from sessions import end, kazoo_client
 
 pytestmark = [
     pytest.mark.falconer_only("ClickHouse needs operations of Keeper"),
@@ -132,7 +132,7 @@ def test_a_clean_stop_removes_the_ephemeral_nodes_of_clickhouse(tmp_path, stops_
             replicas.add().with_secret()
         leader = keeper.scale(replicas)
         stopped = next(one for one in replicas if (one is leader) == stops_leader)
-        witness = kazoo_client(next(one for one in replicas if one is not stopped))
+        witness = sessions.kazoo_client(next(one for one in replicas if one is not stopped))
         witness.add_auth("digest", "user:password")
         with clickhouse(tmp_path, [stopped]) as run:
             engine = f"Kafka('127.0.0.1:{broker.getsockname()[1]}', 'topic', 'group', 'CSV')"
@@ -142,4 +142,4 @@ def test_a_clean_stop_removes_the_ephemeral_nodes_of_clickhouse(tmp_path, stops_
             assert stopped.terminate()[0] == 0
             # The session would last for 100 seconds.
             wire.eventually(lambda: not witness.retry(witness.exists, "/k/replicas/a/is_active"))
-        end(witness)
+        sessions.end(witness)
