@@ -63,6 +63,8 @@ impl SnapshotPreload {
             let _ = on_verified.send(pointer);
             let (mut replayer, mut done_bytes) = (LogReplayer::new(loader.finish_on(run_on_all_cpus).ok()?), pointer.bytes);
             progress.begin(LoadPhase::ReplayingLog);
+            // The first buffer starts the scan, unless recovery has ended.
+            let _ = recycle.send(AlignedBuf::with_capacity(0));
             for batch in batches {
                 replayer.apply(&batch);
                 done_bytes += batch.frame().len() as u64;
@@ -94,7 +96,7 @@ pub(crate) struct LoaderFeed {
     sender: mpsc::SyncSender<Batch>,
     spares: mpsc::Receiver<AlignedBuf>,
     verified: mpsc::Receiver<SnapshotPointer>,
-    /// The progress and the snapshot's size, until the log's size is added.
+    /// The progress and the snapshot's size, until the first frame.
     unreported: Option<(Arc<LoadProgress>, u64)>,
 }
 
@@ -102,6 +104,8 @@ impl ConcurrentLoad for LoaderFeed {
     fn on_frame(&mut self, frame: &[u8], log_bytes: u64) {
         if let Some((progress, snapshot_bytes)) = self.unreported.take() {
             progress.set_sizes(snapshot_bytes, snapshot_bytes + log_bytes);
+            // Until the loader takes batches, large ones would pile up beside the snapshot. It fails if the loader has exited.
+            let _ = self.spares.recv();
         }
         self.scanned.push(frame, || spare(&self.spares));
         while let Some(batch) = self.scanned.pop_committed() {
