@@ -532,10 +532,18 @@ def eight_thousand_clients_that_fall_silent(port, base):
     """Their connections stay, so the server has to close them, too. Fewer through TLS."""
     client = wire.open_session(port, timeout_ms=40000)
     client.create(base)
-    crowd = [wire.open_session(port, timeout_ms=12000) for _ in range(8000 if crowd_of(port) == 1000 else 1000)]
     creates = multi_record(*[(CREATE, create_record(f"{base}/e", flags=EPHEMERAL | SEQUENTIAL))] * 10)
-    for member in crowd:
-        member.ok(MULTI, creates)
+    crowd, pinged = [], time.monotonic()
+    for _ in range(8000 if crowd_of(port) == 1000 else 1000):
+        crowd.append(wire.open_session(port, timeout_ms=12000))
+        crowd[-1].ok(MULTI, creates)
+        # Each session takes two log writes, so on a slow disk the first would expire before the last exists.
+        if time.monotonic() > pinged + 3:
+            client.exists(base)
+            for member in crowd:
+                member.send(PING)
+            pinged = time.monotonic()
+    assert client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 10 * len(crowd)
     for member in crowd:
         member.send(PING)
     wire.eventually(lambda: client.ok(GET_ALL_CHILDREN_NUMBER, string(base)).i32() == 0, within_s=14)
