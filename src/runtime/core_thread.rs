@@ -168,8 +168,7 @@ fn build(args: CoreThreadArgs) -> Result<Option<CoreLoop>, StartError> {
         let node_config = sequencer_config(&config, &recovered, tree.view(), &server, seed as u64);
         let committed = node_config.members.known.clone();
         let mut node = Sequencer::new(node_config, zab_start(&disk, &recovered)?, server.now().ms);
-        if let Some(line) = committed.iter().chain(node.replication_view(true).membership).find_map(|members| members.get(config.server.id))
-        {
+        if let Some(line) = node.replication_view(true).line_of(config.server.id, committed.as_ref()) {
             server.loaded_line.get_or_init(|| line.clone());
         }
         node.set_write_rules(keeper.rules);

@@ -287,7 +287,7 @@ impl SimProcess {
         let thread = |lane| (lane, SimThread { tasks: VecDeque::new(), busy: false, worker: LaneWorker::new(disk.clone()) });
         let known = tree.view().members().and_then(|text| Members::parse(text).ok());
         let mut node = Sequencer::new(node_config(settings, boot, known.clone()), start, now.ms);
-        let loaded_line = known.iter().chain(node.replication_view(true).membership).find_map(|members| members.get(settings.server));
+        let loaded_line = node.replication_view(true).line_of(settings.server, known.as_ref());
         let roster = roster(settings, loaded_line, found.tail.zxid > Zxid::ZERO);
         settings.priority.into_iter().for_each(|priority| node.set_leader_priority(priority));
         let medium = (journal.durable(), journal.superblock().promise().epoch);

@@ -33,6 +33,14 @@ pub struct ReplicationView<'a> {
     pub serving: bool,
 }
 
+impl<'a> ReplicationView<'a> {
+    /// Returns the line at which peers dial `server` if its own list omits it: the committed one, or else the newest in its log.
+    #[doc(hidden)]
+    pub fn line_of(&self, server: u16, committed: Option<&'a Members>) -> Option<&'a Member> {
+        committed.into_iter().chain(self.membership).find_map(|members| members.get(server))
+    }
+}
+
 /// The servers that an operator has named, by source.
 pub struct Roster {
     own: u16,

@@ -95,6 +95,11 @@ impl SequencerContext {
         self.validation.is_some() || !self.proposals.is_replicated()
     }
 
+    /// Returns whether every proposal is logged and committed.
+    pub(super) fn is_drained(&self) -> bool {
+        !self.holds_proposals() && self.proposals.first_ahead().is_none() && self.zab.appended().zxid == self.zab.committed()
+    }
+
     /// Returns whether this leader may propose more.
     pub(super) fn has_proposal_capacity(&self) -> bool {
         self.proposals.unpublished_bytes() < self.config.waiting.proposed_bytes_max

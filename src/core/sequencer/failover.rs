@@ -23,34 +23,36 @@ impl Sequencer {
                 self.ctx.on_leader_found(self.leader.is_some());
                 self.ctx.resume(leader);
             }
-            RoleChange::Lost => self.on_leader_lost(now_ms),
-        }
-    }
-
-    /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
-    /// outcome of the requests in flight.
-    fn on_leader_lost(&mut self, now_ms: u64) {
-        let me = self.ctx.server();
-        if self.leader.take().is_some() {
-            if !self.ctx.in_flight.forwarded.is_empty() {
-                falconer_wire::mark!("clients of a deposed leader wait for the next leader");
+            RoleChange::Lost => {
+                self.ctx.on_leader_lost(self.leader.take().is_some(), now_ms);
+                self.release_held();
             }
-            self.ctx.drop_proposals();
-            self.ctx.drop_ahead();
-            self.ctx.clients.keep_only(me);
-        }
-        self.ctx.clients.on_leader_lost();
-        self.ctx.parked.keep_only(me);
-        self.ctx.in_flight.on_leader_lost(self.ctx.zab.take_leader_failure());
-        self.release_held();
-        self.ctx.gate.on_leader_lost(now_ms);
-        if mutant!(ForgetsRequestsUnderWay) {
-            self.ctx.in_flight.undecided.clear();
         }
     }
 }
 
 impl SequencerContext {
+    /// Handles the loss of the leader, whether this server or another. Client connections stay open: the next leader's history decides the
+    /// outcome of the requests in flight.
+    fn on_leader_lost(&mut self, was_leader: bool, now_ms: u64) {
+        let me = self.server();
+        if was_leader {
+            if !self.in_flight.forwarded.is_empty() {
+                falconer_wire::mark!("clients of a deposed leader wait for the next leader");
+            }
+            self.drop_proposals();
+            self.drop_ahead();
+            self.clients.keep_only(me);
+        }
+        self.clients.on_leader_lost();
+        self.parked.keep_only(me);
+        self.in_flight.on_leader_lost(self.zab.take_leader_failure());
+        self.gate.on_leader_lost(now_ms);
+        if mutant!(ForgetsRequestsUnderWay) {
+            self.in_flight.undecided.clear();
+        }
+    }
+
     /// On loss of leadership, drops the uncommitted batches that were sent ahead. Committed ones still go into the local log.
     fn drop_ahead(&mut self) {
         if let Some(first) = self.proposals.discard_ahead(self.zab.committed()) {

@@ -67,12 +67,6 @@ impl Sequencer {
         }
     }
 
-    /// See [`Zab::lacks_disk_space`](crate::zab::Zab::lacks_disk_space).
-    #[doc(hidden)]
-    pub fn lacks_disk_space(&self) -> bool {
-        self.ctx.zab.lacks_disk_space()
-    }
-
     /// Sets `replication.leader_priority`. Call before any peer connects.
     #[doc(hidden)]
     pub fn set_leader_priority(&mut self, priority: u32) {

@@ -16,6 +16,7 @@ mod context;
 pub mod deadlines;
 mod failover;
 mod gate;
+mod held;
 mod in_flight;
 mod leadership;
 mod liveness;
@@ -59,11 +60,12 @@ use falconer_wire::batch::{Batch, LogPosition};
 use falconer_wire::members::Members;
 use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
+use held::HeldCommits;
 use leadership::Leader;
 use local::LocalSessions;
 use ordering::Lookups;
 use pacing::{ExpiryBacklog, LargeTxnPacing};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Replication statistics: see [`Sequencer::stats`].
@@ -96,8 +98,7 @@ pub struct Sequencer {
     local: LocalSessions,
     touches: SessionActivity,
     pub(crate) pinned: PinnedBudget,
-    /// Committed batches held back until the responses that precede them arrive.
-    held: VecDeque<Arc<Batch>>,
+    held: HeldCommits,
     next_reap_ms: u64,
     /// The next `TreeState` comes from another server's snapshot.
     has_new_state: bool,
@@ -111,7 +112,7 @@ impl Sequencer {
             local: LocalSessions::new(config.shards, config.tick_ms),
             touches: SessionActivity::new(config.shards),
             pinned: PinnedBudget::default(),
-            held: VecDeque::new(),
+            held: HeldCommits::default(),
             next_reap_ms: now_ms + config.reap.interval_ms,
             has_new_state: false,
             ctx: SequencerContext::new(config, start, now_ms),
@@ -137,7 +138,7 @@ impl Sequencer {
             (_, RoleStatus::Looking | RoleStatus::Following { .. }) => assert!(!self.ctx.holds_proposals(), "only a leader proposes"),
         }
         assert!(self.ctx.pacing != LargeTxnPacing::Free || self.ctx.parked.deferred_bytes() == 0, "only pacing defers requests");
-        assert!(self.held.back().is_none_or(|batch| batch.position().zxid <= self.ctx.zab.committed()), "only committed batches are held");
+        self.held.assert_invariants(self.ctx.zab.committed());
     }
 
     // ---- queries
@@ -220,13 +221,6 @@ impl Sequencer {
 
     pub fn committed(&self) -> Zxid {
         self.ctx.zab.committed()
-    }
-
-    /// Returns whether every proposal is logged and committed.
-    fn is_drained(&self) -> bool {
-        let reconfigures = self.leader.as_deref().is_some_and(|leader| leader.reconfig.is_some());
-        let idle = !self.ctx.holds_proposals() && self.ctx.proposals.first_ahead().is_none() && !reconfigures;
-        idle && self.ctx.zab.appended().zxid == self.ctx.zab.committed()
     }
 
     /// After [`Sequencer::leave`], returns whether the other servers no longer wait for this one.

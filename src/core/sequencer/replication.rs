@@ -93,9 +93,9 @@ impl Sequencer {
         match message {
             PeerMessage::Forward { boot, shard, submit: record, .. } => {
                 let Some(submit) = SubmitRequest::from_peer(record) else { return bad_peer(peer, &"invalid forwarded request") };
-                if self.orders_at_once() {
+                if let Some(leader) = self.leader.as_deref_mut().filter(|leader| leader.orders_at_once(&self.ctx)) {
                     let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot: *boot, server: peer, shard: *shard };
-                    self.order(&origin, &submit, None, now);
+                    leader.order(&mut self.ctx, &mut self.local, &origin, &submit, None, now);
                 } else if self.ctx.parked.bytes_of(peer) <= self.ctx.config.waiting.forwarded_bytes_max {
                     self.park(ParkedRequest::new(peer, *boot, *shard, record.to_vec()), now);
                 } else {
@@ -151,10 +151,11 @@ impl Sequencer {
             self.ctx.zab.renew(now_ms);
         }
         let leads = matches!(self.ctx.zab.role_status(), RoleStatus::Leading { .. });
-        if self.ctx.leaving && !self.ctx.zab.has_left() && (!leads || self.is_drained()) {
+        let reconfigures = self.leader.as_deref().is_some_and(|leader| leader.reconfig.is_some());
+        if self.ctx.leaving && !self.ctx.zab.has_left() && (!leads || !reconfigures && self.ctx.is_drained()) {
             self.ctx.zab.leave(now_ms);
         }
-        if self.ctx.zab.is_yielding() && self.is_drained() {
+        if self.ctx.zab.is_yielding() && !reconfigures && self.ctx.is_drained() {
             self.ctx.zab.yield_to_others(now_ms);
         }
         // A follower that is catching up reports too, because the leader waits for it before expiring its former clients.
@@ -182,32 +183,20 @@ impl Sequencer {
     pub(super) fn drain_zab_effects(&mut self, now_ms: u64) {
         while let Some(effect) = self.ctx.zab.next_effect() {
             match effect {
-                ZabEffect::Commit(batch) => self.commit(batch),
+                ZabEffect::Commit(batch) => {
+                    if let Some(batch) = self.held.admit(batch, &self.ctx, self.leader.is_some()) {
+                        self.publish(batch);
+                    }
+                }
                 ZabEffect::Change(change) => self.on_role_change(change, now_ms),
                 effect => self.ctx.outbox.push(SequencerEffect::Replication(effect)),
             }
         }
     }
 
-    /// Publishes a committed batch, or holds it until the responses that precede it arrive. A relayed observer gets commits from its relay
-    /// but responses from the leader, so either can overtake the other.
-    fn commit(&mut self, batch: Arc<Batch>) {
-        if self.held.is_empty() && !self.awaits_responses(&batch) {
-            return self.publish(batch);
-        }
-        falconer_wire::mark!("committed batch held for earlier responses");
-        self.held.push_back(batch);
-    }
-
-    fn awaits_responses(&self, batch: &Batch) -> bool {
-        self.ctx.config.zab.relays && self.leader.is_none() && self.ctx.in_flight.awaits_responses(batch)
-    }
-
     /// Publishes the held batches that no longer wait for a response.
     pub(super) fn release_held(&mut self) {
-        while self.held.front().is_some_and(|batch| !self.awaits_responses(batch))
-            && let Some(batch) = self.held.pop_front()
-        {
+        while let Some(batch) = self.held.pop_ready(&self.ctx, self.leader.is_some()) {
             self.publish(batch);
         }
     }

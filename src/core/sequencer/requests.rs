@@ -1,8 +1,9 @@
 //! Request dispatch: a leader orders a request (`ordering`), a follower forwards it, and otherwise it is parked until one of them can.
 
 use super::Sequencer;
-use super::context::Now;
-use super::local::claims_local_session;
+use super::context::{Now, SequencerContext};
+use super::leadership::Leader;
+use super::local::{LocalSessions, claims_local_session};
 use super::ordering::Lookups;
 use super::pacing::LargeTxnPacing;
 use super::waiting::ParkedRequest;
@@ -18,21 +19,18 @@ impl Sequencer {
         if self.ctx.config.local.enabled && self.local.handle(&mut self.ctx, &origin, submit, now.state, now.ms) {
             return;
         }
-        if self.orders_at_once() && self.ctx.has_forward_capacity() {
-            return self.order(&origin, submit, lookups, now);
+        if let Some(leader) = self.leader.as_deref_mut().filter(|leader| leader.orders_at_once(&self.ctx))
+            && self.ctx.has_forward_capacity()
+        {
+            return leader.order(&mut self.ctx, &mut self.local, &origin, submit, lookups, now);
         }
         if let RoleStatus::Following { serving: true, .. } = self.ctx.zab.role_status()
             && self.ctx.parked.is_empty()
         {
-            self.forward(&origin, submit, now.state);
+            self.ctx.forward(&mut self.local, &origin, submit, now.state);
             return self.drain_zab_effects(now.ms);
         }
         self.park(ParkedRequest::new(origin.server, origin.boot, shard, submit.record()), now);
-    }
-
-    /// Returns whether this leader can order any request immediately.
-    pub(super) fn orders_at_once(&self) -> bool {
-        self.proposes() && self.ctx.parked.is_empty() && self.ctx.has_proposal_capacity() && self.ctx.pacing == LargeTxnPacing::Free
     }
 
     /// Queues the request. While pacing, it may overtake deferred requests at once.
@@ -55,41 +53,57 @@ impl Sequencer {
             let (&ParkedRequest { server, boot, shard, .. }, submit) = (&request, request.submit());
             let origin = Origin { conn: submit.conn.0, sequence: submit.sequence, boot, server, shard };
             if !forwards {
-                self.order(&origin, &submit, None, now);
+                let leader = self.leader.as_deref_mut().expect("only a leader orders requests");
+                leader.order(&mut self.ctx, &mut self.local, &origin, &submit, None, now);
             } else if server == self.ctx.server() {
-                self.forward(&origin, &submit, now.state);
+                self.ctx.forward(&mut self.local, &origin, &submit, now.state);
             }
             self.ctx.in_flight.forwarded.inherit_crashes(&request);
         }
         self.drain_zab_effects(now.ms);
     }
+}
 
-    /// Orders a request as the leader. Except on a standalone server, a local one is tracked like a forwarded one, because this server may
-    /// be deposed before it commits.
-    pub(super) fn order(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, lookups: Lookups<'_>, now: Now<'_>) {
-        let (leader, ctx) = (self.leader.as_deref_mut().expect("only a leader orders requests"), &mut self.ctx);
+impl Leader {
+    /// Returns whether any request can be ordered immediately.
+    pub(super) fn orders_at_once(&self, ctx: &SequencerContext) -> bool {
+        self.proposes(ctx) && ctx.parked.is_empty() && ctx.has_proposal_capacity() && ctx.pacing == LargeTxnPacing::Free
+    }
+
+    /// Orders a request. Except on a standalone server, a local one is tracked like a forwarded one, because this server may be deposed
+    /// before it commits.
+    pub(super) fn order(
+        &mut self,
+        ctx: &mut SequencerContext,
+        local: &mut LocalSessions,
+        origin: &Origin,
+        submit: &SubmitRequest<'_>,
+        lookups: Lookups<'_>,
+        now: Now<'_>,
+    ) {
         if origin.server != ctx.server() {
-            return leader.submit(ctx, origin, submit, lookups, now);
+            return self.submit(ctx, origin, submit, lookups, now);
         }
-        let submit = &self.local.with_details(&ctx.config.local, origin, submit);
+        let submit = &local.with_details(&ctx.config.local, origin, submit);
         if ctx.may_be_deposed() {
             let ids = if submit.ids.is_none() { ctx.clients.identities(submit.session, origin) } else { None };
             ctx.in_flight.forwarded.sent(origin.shard, origin.conn, origin.sequence, submit.record(), ids);
         }
-        leader.submit(ctx, origin, submit, lookups, now);
+        self.submit(ctx, origin, submit, lookups, now);
     }
+}
 
+impl SequencerContext {
     /// Forwards a local request, with the client's identities if this leader has not received them yet.
-    fn forward(&mut self, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView) {
-        let ctx = &mut self.ctx;
-        let submit = &self.local.with_details(&ctx.config.local, origin, submit);
+    fn forward(&mut self, local: &mut LocalSessions, origin: &Origin, submit: &SubmitRequest<'_>, state: &TreeView) {
+        let submit = &local.with_details(&self.config.local, origin, submit);
         if let Some(ids) = submit.ids {
-            ctx.record_identities(origin, submit, ids, state, claims_local_session(submit));
+            self.record_identities(origin, submit, ids, state, claims_local_session(submit));
         }
-        let ids = ctx.clients.unsent_identities(submit.session, origin);
+        let ids = self.clients.unsent_identities(submit.session, origin);
         let record = SubmitRequest { ids: ids.as_ref().map(|ids| ids.encoded()), ..*submit }.record();
-        ctx.zab.forward(origin.boot, origin.shard, &record);
-        let client_ids = ctx.clients.identities(submit.session, origin);
-        ctx.in_flight.forwarded.sent(origin.shard, origin.conn, origin.sequence, record, client_ids);
+        self.zab.forward(origin.boot, origin.shard, &record);
+        let client_ids = self.clients.identities(submit.session, origin);
+        self.in_flight.forwarded.sent(origin.shard, origin.conn, origin.sequence, record, client_ids);
     }
 }

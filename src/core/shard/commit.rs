@@ -45,8 +45,8 @@ impl Shard {
             if let Some(id) = requester {
                 self.with_conn(id, |shard, conn| {
                     conn.told = notified;
-                    shard.respond_after_events(conn, |shard, conn| {
-                        shard.completions.complete(&mut shard.ctx, &mut shard.handshakes, conn, txn, step, committed.times())
+                    shard.delivery.respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
+                        shard.completions.complete(ctx, &mut shard.handshakes, conn, txn, step, committed.times())
                     });
                 });
             }
@@ -155,8 +155,8 @@ impl Shard {
             return self.completions.defer_behind_reads(message);
         }
         self.with_conn(message.conn, |shard, conn| {
-            shard.respond_after_events(conn, |shard, conn| {
-                shard.completions.send_deferred(&mut shard.ctx, &mut shard.handshakes, conn, &message)
+            shard.delivery.respond_after_events(&mut shard.ctx, conn, |ctx, conn| {
+                shard.completions.send_deferred(ctx, &mut shard.handshakes, conn, &message)
             })
         });
     }

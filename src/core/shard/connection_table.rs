@@ -116,9 +116,9 @@ impl ConnectionTable {
         self.usage.queued_bytes + conn.queued() as u64
     }
 
-    /// Returns the connection that holds the most bytes and is not closing, in linear time.
-    pub(super) fn largest(&self, bytes: fn(&ClientConn) -> usize) -> Option<(usize, ConnId)> {
-        self.iter().filter(|conn| conn.phase != ConnPhase::Closing).map(|conn| (bytes(conn), conn.id)).max()
+    /// Returns `bytes` for each connection that is not closing.
+    pub(super) fn sizes(&self, bytes: fn(&ClientConn) -> usize) -> impl Iterator<Item = (usize, ConnId)> {
+        self.iter().filter(|conn| conn.phase != ConnPhase::Closing).map(move |conn| (bytes(conn), conn.id))
     }
 
     pub(super) fn reset_stats(&mut self) {

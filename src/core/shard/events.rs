@@ -49,40 +49,40 @@ impl Shard {
         }
         notified
     }
+}
 
-    /// Delivers backlogged events to idle connections until the round's budget is spent. While the backlog exceeds its memory limit,
-    /// connections with more than a few events are closed.
-    pub(super) fn deliver_backlog(&mut self) {
-        self.delivery.match_changes(self.delivery.changes_per_iteration().max(1));
-        while let Some(id) = self.delivery.next_behind(&self.ctx.conns, &mut self.ctx.scheduler) {
-            self.with_conn(id, |shard, conn| {
-                let is_full = shard.watches().backlog_bytes() > ARREARS_BYTES_MAX;
-                let work_max = if is_full { SMALL_SHARE } else { shard.ctx.config.event_work_max };
-                if !shard.delivery.send_backlog(&mut shard.ctx, conn, work_max) && is_full {
-                    shard.ctx.close_lagging_watcher(conn);
-                }
-            });
+impl WatchDelivery {
+    /// Delivers backlogged events to an idle connection. While the backlog exceeds its memory limit, a connection with more than a few
+    /// events is closed.
+    pub(super) fn deliver_backlog(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) {
+        let is_full = self.watches().backlog_bytes() > ARREARS_BYTES_MAX;
+        let work_max = if is_full { SMALL_SHARE } else { ctx.config.event_work_max };
+        if !self.send_backlog(ctx, conn, work_max) && is_full {
+            ctx.close_lagging_watcher(conn);
         }
     }
 
     /// Runs `respond` and orders its output after all earlier watch events.
-    pub(super) fn respond_after_events(&mut self, conn: &mut ClientConn, respond: impl FnOnce(&mut Shard, &mut ClientConn)) {
-        if self.delivery.has_backlog() && conn.is_close_next() {
-            self.delivery.catch_up_urgently(&mut self.ctx, conn);
+    pub(super) fn respond_after_events(
+        &mut self,
+        ctx: &mut ShardContext,
+        conn: &mut ClientConn,
+        respond: impl FnOnce(&mut ShardContext, &mut ClientConn),
+    ) {
+        if self.has_backlog() && conn.is_close_next() {
+            self.catch_up_urgently(ctx, conn);
         }
-        let (is_caught_up, before) = (self.delivery.try_catch_up(&mut self.ctx, conn), conn.output.len());
-        respond(self, conn);
+        let (is_caught_up, before) = (self.try_catch_up(ctx, conn), conn.output.len());
+        respond(ctx, conn);
         if is_caught_up || conn.output.len() <= before || falconer_wire::mutant!(RepliesOvertakeEvents) {
             return;
         }
         let response = conn.output.split_off(before);
         if conn.phase != ConnPhase::Closing {
-            self.delivery.withhold(conn, response);
+            self.withhold(conn, response);
         }
     }
-}
 
-impl WatchDelivery {
     /// Tries to deliver the connection's backlog and returns whether that succeeded. If not, the connection is queued.
     #[inline]
     pub(super) fn try_catch_up(&mut self, ctx: &mut ShardContext, conn: &mut ClientConn) -> bool {

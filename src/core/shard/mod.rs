@@ -4,9 +4,9 @@
 //! them and exactly one responds, after the watch events. A shard orders no writes and does no I/O: it returns actions for the event loop.
 //!
 //! [`Shard`] passes each input to the component that owns the state for it: `Handshakes` (`connect`), `Authenticator`, `WriteAdmission`,
-//! `CompletionQueue` (`responses`), `WatchDelivery` (`events`) and `Readers` (`feeds`, `replay`). Their handlers borrow the `ShardContext`
-//! and never execute requests. `Shard` itself runs the connections (`connections`, `requests`, `serve`, `keeper`), applies the pipeline's
-//! output (`commit`), and serves operators (`inspect`).
+//! `LocalReads` (`serve`), `CompletionQueue` (`responses`), `WatchDelivery` (`events`) and `Readers` (`feeds`, `replay`). Their handlers
+//! borrow the `ShardContext` and never take the next request. `Shard` itself runs the connections (`connections`, `requests`), applies the
+//! pipeline's output (`commit`), and serves operators (`inspect`).
 
 mod actions;
 mod audit;
@@ -84,7 +84,7 @@ pub struct Shard {
     rates: Arc<rates::RateLimiter>,
     /// The configured request size. The context's `config` has a lower one until the ensemble's version allows it.
     configured_frame_bytes: usize,
-    queued_limit_reached_ms: Option<u64>,
+    queued_limit: memory_limits::QueuedLimit,
     shutdown: Option<shutdown::ShardShutdown>,
 }
 
@@ -108,7 +108,7 @@ impl Shard {
             readers: Default::default(),
             rates: Default::default(),
             configured_frame_bytes,
-            queued_limit_reached_ms: None,
+            queued_limit: Default::default(),
             shutdown: None,
             ctx: ShardContext::new(config, state, budgets),
         }
@@ -120,7 +120,7 @@ impl Shard {
         self.ctx.metrics.begin_iteration(now_us);
         self.ctx.scheduler.begin_iteration(self.ctx.now_ms);
         self.delivery.begin_iteration();
-        self.exchange_usage();
+        self.ctx.exchange_usage(self.delivery.watches());
     }
 
     /// Resumes waiting connections within this iteration's budget. Call after moving submits into the ring.
@@ -138,7 +138,10 @@ impl Shard {
         }
         if self.delivery.has_backlog() {
             self.ctx.scheduler.begin_round();
-            self.deliver_backlog();
+            self.delivery.match_changes(self.delivery.changes_per_iteration().max(1));
+            while let Some(id) = self.delivery.next_behind(&self.ctx.conns, &mut self.ctx.scheduler) {
+                self.with_conn(id, |shard, conn| shard.delivery.deliver_backlog(&mut shard.ctx, conn));
+            }
         }
         let mut retries = 0..self.ctx.scheduler.begin_resuming();
         while retries.next().is_some()
@@ -174,8 +177,12 @@ impl Shard {
             .for_each(|id| self.with_conn(id, |shard, conn| shard.ctx.close(conn)));
         self.authenticator.tick(now_ms);
         self.writes.large.tick(&mut self.ctx);
-        self.shed_unparsed();
-        self.enforce_queued_limit();
+        for id in self.ctx.over_unparsed_limit() {
+            self.with_conn(id, |shard, conn| shard.ctx.close_at_unparsed_limit(conn));
+        }
+        for id in self.queued_limit.exceeded_by(&self.ctx) {
+            self.with_conn(id, |shard, conn| shard.ctx.close_at_queued_limit(conn));
+        }
         self.readers.tick(&mut self.ctx, &self.delivery);
         // The pings of a waiting connection may be queued behind its delayed request.
         let replaying = self.readers.replays.waiting_conns(&self.readers.queue);
@@ -211,7 +218,7 @@ impl Shard {
     /// Ends a loop iteration after its responses have been sent.
     pub fn end_iteration(&mut self, now_us: u64) {
         self.ctx.metrics.end_iteration(now_us);
-        self.exchange_usage();
+        self.ctx.exchange_usage(self.delivery.watches());
     }
 
     /// Returns whether connections are waiting for capacity.

@@ -44,26 +44,24 @@ impl Shard {
         });
     }
 
-    #[inline]
-    fn execute_buffered(&mut self, conn: &mut ClientConn) {
-        if !conn.input.is_empty() && conn.phase != ConnPhase::Closing {
-            let mut input = std::mem::take(&mut conn.input);
-            let used = self.execute(conn, input.waiting());
-            input.advance(used);
-            conn.input = input;
-            // A connection that waits for its client must not keep others from staging their writes.
-            if !conn.waits {
-                self.ctx.submits.unstage(conn.id);
-            }
-        }
-    }
-
     /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
     pub(super) fn run(&mut self, conn: &mut ClientConn) {
-        self.serve_held(conn);
-        self.execute_buffered(conn);
-        while conn.keeper.is_some() && self.decode_input(conn) {
-            self.execute_buffered(conn);
+        self.reads().serve_held(conn);
+        loop {
+            if !conn.input.is_empty() && conn.phase != ConnPhase::Closing {
+                let mut input = std::mem::take(&mut conn.input);
+                let used = self.execute(conn, input.waiting());
+                input.advance(used);
+                conn.input = input;
+                // A connection that waits for its client must not keep others from staging their writes.
+                if !conn.waits {
+                    self.ctx.submits.unstage(conn.id);
+                }
+            }
+            if conn.keeper.is_none() || !self.ctx.decode_input(conn) {
+                break;
+            }
+            self.enforce_unparsed_limit(conn);
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
@@ -94,7 +92,7 @@ impl Shard {
             match conn.frame(&bytes[used..], &self.ctx.config.bounds, self.ctx.config.word_argument) {
                 InputFrame::Whole(frame) => {
                     if used >= prefetched && used + 4 + frame.len() < bytes.len() {
-                        prefetched = used + self.prefetch(&bytes[used..]);
+                        prefetched = used + self.ctx.prefetch(&bytes[used..], self.writes.has_lookups());
                     }
                     if let Err(reason) = self.on_frame(conn, frame) {
                         self.ctx.scheduler.charge(conn, cost::REQUEST);
@@ -124,21 +122,6 @@ impl Shard {
         if matches!(conn.phase, ConnPhase::Closing | ConnPhase::FourLetter) { bytes.len() } else { used }
     }
 
-    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
-    fn prefetch(&self, bytes: &[u8]) -> usize {
-        let Some(mut prefetch) = self.ctx.state.prefetch() else { return bytes.len() };
-        let mut frames = jute::JuteReader::new(bytes);
-        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
-        for (_, op, body) in requests {
-            if !is_sequenced(op) {
-                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
-            } else if self.writes.has_lookups() {
-                prefetch.add_write(op, body);
-            }
-        }
-        bytes.len() - frames.rest().len()
-    }
-
     /// Executes one request. On `Err` the request has had no effect and is retried later.
     fn on_frame(&mut self, conn: &mut ClientConn, frame: &[u8]) -> Result<(), WaitReason> {
         if conn.phase == ConnPhase::Handshake {
@@ -164,7 +147,7 @@ impl Shard {
             opcode::MULTI | opcode::MULTI_READ if frame.len() > self.ctx.config.bounds.frame_bytes_max => {
                 self.ctx.reject_oversized_multi(conn, frame)?
             }
-            _ if !is_sequenced(op) => self.on_read(conn, op, frame)?,
+            _ if !is_sequenced(op) => self.reads().on_read(conn, op, frame)?,
             opcode::CLOSE_SESSION if conn.is_read_only() => {
                 response::reply(&mut conn.output, xid, self.ctx.applied, Code::OK);
                 self.ctx.close(conn);
@@ -179,7 +162,7 @@ impl Shard {
             }
             _ => match self.writes.on_write(&mut self.ctx, conn, xid, op, body, frame)? {
                 WriteOutcome::Handled => {}
-                WriteOutcome::Malformed => self.serve_or_hold(conn, frame),
+                WriteOutcome::Malformed => self.reads().serve_or_hold(conn, frame),
             },
         }
         Ok(())
@@ -187,6 +170,21 @@ impl Shard {
 }
 
 impl ShardContext {
+    /// Prefetches the nodes that the next few frames look up. Returns the total size of those frames.
+    fn prefetch(&self, bytes: &[u8], with_writes: bool) -> usize {
+        let Some(mut prefetch) = self.state.prefetch() else { return bytes.len() };
+        let mut frames = jute::JuteReader::new(bytes);
+        let requests = std::iter::from_fn(|| split_header(frames.buffer().ok()??)).take(PREFETCHED_TOGETHER);
+        for (_, op, body) in requests {
+            if !is_sequenced(op) {
+                leading_path(op, body).into_iter().for_each(|path| prefetch.add(path));
+            } else if with_writes {
+                prefetch.add_write(op, body);
+            }
+        }
+        bytes.len() - frames.rest().len()
+    }
+
     pub(super) fn buffer_input(&mut self, conn: &mut ClientConn, bytes: &[u8]) {
         let before = conn.input.len();
         conn.input.add(bytes);

@@ -8,9 +8,11 @@ use super::conn::{ClientConn, ConnPhase, split_header};
 use super::context::ShardContext;
 use super::feeds::has_feed_position;
 use super::long_reads::{LongRead, LongReply};
+use super::readers::Readers;
 use super::reads::{AfterRead, WatchLimit};
 use super::replay::ReplayPhase;
 use super::scheduler::WaitReason;
+use super::watch_delivery::WatchDelivery;
 use crate::acl::identities::Identities;
 use crate::cost;
 use crate::handoff::message::op::BARRIER;
@@ -26,11 +28,18 @@ const URGENT_OUTPUT_FACTOR: usize = 4;
 /// A setWatches request longer than this is processed in chunks.
 const SET_WATCHES_CHUNK_BYTES: usize = 128 << 10;
 
-impl Shard {
+/// The components that a read needs.
+pub(super) struct LocalReads<'s> {
+    ctx: &'s mut ShardContext,
+    delivery: &'s mut WatchDelivery,
+    readers: &'s mut Readers,
+}
+
+impl LocalReads<'_> {
     pub(super) fn on_read(&mut self, conn: &mut ClientConn, op: i32, frame: &[u8]) -> Result<(), WaitReason> {
         match op {
             opcode::SET_WATCHES2 if self.readers.replays.is_enabled => {
-                self.readers.replay_first(&mut self.ctx, self.delivery.watches_mut(), conn, frame)?;
+                self.readers.replay_first(self.ctx, self.delivery.watches_mut(), conn, frame)?;
                 self.admit_read(conn, op, frame).inspect(|()| conn.replay = ReplayPhase::NotStarted)
             }
             opcode::ADD_WATCH if self.readers.replays.is_enabled => {
@@ -50,8 +59,7 @@ impl Shard {
         }
         // A barrier holds reads until the leader confirms that this server has every acknowledged write. Reads received in one loop
         // iteration share a barrier, because the pipeline sees it only after all of them have arrived.
-        let feed_waits =
-            FeedSelection::has_opcode(op) && self.readers.prepare_feed(&mut self.ctx, conn) && !has_feed_position(&self.ctx, frame);
+        let feed_waits = FeedSelection::has_opcode(op) && self.readers.prepare_feed(self.ctx, conn) && !has_feed_position(self.ctx, frame);
         let needs_barrier = self.ctx.config.linearizable_reads && op != opcode::PING || feed_waits;
         if needs_barrier && !conn.is_read_only() && conn.barrier_turn != self.ctx.iteration {
             conn.barrier_turn = self.ctx.iteration;
@@ -114,7 +122,7 @@ impl Shard {
     fn serve_read(&mut self, conn: &mut ClientConn, frame: &[u8], ids: &Rc<Identities>, at_us: u64) {
         let Some((xid, op, body)) = split_header(frame) else { unreachable!("a held frame has its header") };
         if (feed::opcode::FEED..=feed::opcode::FEED_SELECT).contains(&op) {
-            return self.readers.serve_feed_request(&mut self.ctx, self.delivery.watches_mut(), conn, frame, ids, at_us);
+            return self.readers.serve_feed_request(self.ctx, self.delivery.watches_mut(), conn, frame, ids, at_us);
         }
         let (before, mut denied) = (conn.output.len(), DeniedReads::new(self.ctx.audit.is_enabled()));
         let (mut reads, keeper) = self.ctx.read_context_and_profile(self.delivery.watches_mut(), conn, ids);
@@ -145,8 +153,8 @@ impl Shard {
     /// they can wait until the client has read its output.
     pub(super) fn serve_held(&mut self, conn: &mut ClientConn) {
         if conn.ordered_work > 0 && conn.is_held_next() {
-            self.delivery.catch_up_urgently(&mut self.ctx, conn);
-        } else if !self.delivery.try_catch_up(&mut self.ctx, conn) {
+            self.delivery.catch_up_urgently(self.ctx, conn);
+        } else if !self.delivery.try_catch_up(self.ctx, conn) {
             return;
         }
         let (limit, mut frame) = (self.ctx.config.bounds.output_bytes_max, Vec::new());
@@ -160,6 +168,12 @@ impl Shard {
             let Some((ids, at_us)) = conn.next_held_into(&mut frame) else { return };
             self.serve_read(conn, &frame, &ids, at_us);
         }
+    }
+}
+
+impl Shard {
+    pub(super) fn reads(&mut self) -> LocalReads<'_> {
+        LocalReads { ctx: &mut self.ctx, delivery: &mut self.delivery, readers: &mut self.readers }
     }
 
     /// Takes the next long read to run. Call at the end of every loop iteration and pass the result to [`Shard::long_reply`].

@@ -49,7 +49,7 @@ impl World {
         }
         let timeouts = (self.now_us - stop.running_us) / 1000 / self.plan.election_timeout_ms;
         let mut sequencers = self.machines.values().filter_map(|machine| Some(machine.process.as_ref()?.pipeline.sequencer()));
-        let accepts_writes = timeouts >= DEPOSED_TIMEOUTS && sequencers.any(|node| node.proposes() && !node.lacks_disk_space());
+        let accepts_writes = timeouts >= DEPOSED_TIMEOUTS && sequencers.any(|node| node.proposes() && !node.zab().lacks_disk_space());
         let with_space = self.servers_with_space();
         if !accepts_writes && stop.with_space.iter().all(|server| with_space.contains(server)) {
             assert!(

@@ -10,7 +10,8 @@ mod reads;
 
 use super::Shard;
 use super::client_limit::ClientLimit;
-use super::conn::{ClientConn, InputFrame};
+use super::conn::{ClientConn, ConnPhase, InputFrame};
+use super::context::ShardContext;
 use super::input::InputBuffer;
 use super::scheduler::WaitReason;
 use crate::cost;
@@ -39,33 +40,34 @@ impl Shard {
     pub fn set_keeper_profile(&mut self, profile: KeeperProfile) {
         self.ctx.keeper = Arc::new(profile);
     }
+}
 
+impl ShardContext {
     /// Decodes the next part of the connection's input, if it needs more. Returns whether it did.
     pub(super) fn decode_input(&mut self, conn: &mut ClientConn) -> bool {
         let Some(bytes) = conn.keeper.as_ref().and_then(|stream| stream.framing.next_step_bytes(stream.undecoded.waiting())) else {
             return false;
         };
-        let next_frame = conn.frame(conn.input.waiting(), &self.ctx.config.bounds, self.ctx.config.word_argument);
-        if next_frame != InputFrame::Partial || !self.ctx.may_execute(conn) {
+        let next_frame = conn.frame(conn.input.waiting(), &self.config.bounds, self.config.word_argument);
+        if next_frame != InputFrame::Partial || !self.may_execute(conn) {
             return false;
         }
         let work = cost::REQUEST + bytes as u64 * cost::BYTE_DECODED;
-        if !self.ctx.scheduler.has_time(conn, work) {
-            self.ctx.scheduler.wait(conn, WaitReason::Iteration);
+        if !self.scheduler.has_time(conn, work) {
+            self.scheduler.wait(conn, WaitReason::Iteration);
             return false;
         }
-        self.ctx.scheduler.charge(conn, work);
+        self.scheduler.charge(conn, work);
         let KeeperStream { framing, undecoded } = conn.keeper.as_deref_mut().expect("checked above");
         let mut frames = Vec::with_capacity(bytes);
         match framing.decode(undecoded.waiting(), &mut frames) {
             Ok(used) => {
                 undecoded.advance(used);
-                self.ctx.buffer_input(conn, &frames);
-                self.enforce_unparsed_limit(conn);
+                self.buffer_input(conn, &frames);
             }
-            Err(error) => self.ctx.close_at_limit(conn, ClientLimit::Framing, error),
+            Err(error) => self.close_at_limit(conn, ClientLimit::Framing, error),
         }
-        true
+        conn.phase != ConnPhase::Closing
     }
 }
 
