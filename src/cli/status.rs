@@ -65,9 +65,11 @@ pub fn run(arguments: &StatusCommand) -> Exit {
         return ready(&addresses, &options);
     }
     let mut found = survey::report(&addresses, &options);
-    for seen in found.servers.iter_mut().filter(|seen| seen.status.is_none()) {
-        seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience).or(seen.error.take());
-    }
+    std::thread::scope(|scope| {
+        for seen in found.servers.iter_mut().filter(|seen| seen.status.is_none()) {
+            scope.spawn(|| seen.error = startup_progress(&seen.address, options.tls.as_ref(), options.patience).or(seen.error.take()));
+        }
+    });
     let wrong = found.findings();
     let text = if arguments.json {
         let (state, verdict) = (state(&wrong).0, verdict(&found.servers, &wrong));

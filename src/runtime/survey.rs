@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-const CLIENT_PORT: u16 = 2181;
+#[doc(hidden)]
+pub const CLIENT_PORT: u16 = 2181;
 /// The record type and major version with which a TLS server rejects plain text.
 const TLS_ALERT: &str = "\x15\x03";
 /// Round trips after connecting: a TLS handshake, the command, and the server's own query to its peers.

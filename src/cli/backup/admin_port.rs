@@ -12,13 +12,12 @@ use crate::tls_options::{TlsOptions, host};
 use crate::typed_flags::TypedFlags;
 use clap::Args;
 use falconer_runtime::config::{Password, TlsFiles};
-use falconer_runtime::survey::port_of;
+use falconer_runtime::survey::{CLIENT_PORT, port_of};
 use rustls::ClientConfig;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const DEFAULT_CLIENT_PORT: u16 = 2181;
 const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 /// Timeout of connecting and of discovery, for commands without `--timeout`.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -158,7 +157,7 @@ impl AdminPort {
 /// Returns the progress of a starting server, whose client port is still closed and cannot name the admin port. That must be the only one
 /// on the host in `$FALCONER_HTTP`, or else both ports must have their defaults.
 pub(crate) fn startup_progress(address: &str, tls: Option<&Arc<ClientConfig>>, timeout: Duration) -> Option<String> {
-    let urls = variable("FALCONER_HTTP").or_else(|| (port_of(address) == DEFAULT_CLIENT_PORT).then(|| DEFAULT_URL.into()))?;
+    let urls = variable("FALCONER_HTTP").or_else(|| (port_of(address) == CLIENT_PORT).then(|| DEFAULT_URL.into()))?;
     let endpoints = urls.split(',').filter_map(|url| AdminEndpoint::parse(url.trim(), tls).ok());
     let host_of = |address: &str| host(address).replace("localhost", "127.0.0.1");
     let on_host: Vec<_> = endpoints.filter(|endpoint| host_of(&endpoint.address) == host_of(address)).collect();
