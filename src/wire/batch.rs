@@ -219,8 +219,6 @@ impl BatchBuilder {
         self.last_zxid = zxid;
         self.offsets.push((self.end as u32, (self.end + len) as u32));
         self.end = (self.end + len).next_multiple_of(8);
-        // The shards have read this buffer before. Longer writes are left to the hardware prefetcher.
-        prefetch::lines_for_write(self.buf.as_ptr().wrapping_add(self.end + 8 * LINE_BYTES), 5);
     }
 
     /// Closes the batch. `buffer` becomes the builder's next buffer.

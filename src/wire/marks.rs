@@ -61,7 +61,7 @@ mod switches {
 
     pub const PRESENT: bool = false;
 
-    #[inline(always)]
+    #[inline]
     pub fn hit(_name: &'static str) {}
 
     pub fn take_hits() -> BTreeMap<&'static str, u64> {
@@ -70,7 +70,7 @@ mod switches {
 
     pub fn activate(_name: Option<&'static str>) {}
 
-    #[inline(always)]
+    #[inline]
     pub fn is_active(_name: &str) -> bool {
         false
     }

@@ -41,20 +41,20 @@ pub fn line_for_write(address: *const u8) {
 }
 
 /// Calls [`line_for_write`] for `lines` consecutive cache lines.
-#[inline(always)]
+#[inline]
 pub fn lines_for_write(start: *const u8, lines: usize) {
     (0..lines).for_each(|number| line_for_write(start.wrapping_add(number * LINE_BYTES)));
 }
 
 /// Prepares the part of `vec` that is written a few pushes from now.
-#[inline(always)]
+#[inline]
 pub fn tail<T>(vec: &[T]) {
     const PUSHES_AHEAD: usize = 4;
     lines_for_write(vec.as_ptr_range().end.wrapping_add(PUSHES_AHEAD).cast(), size_of::<T>().div_ceil(LINE_BYTES));
 }
 
 /// Starts loading all of `value`.
-#[inline(always)]
+#[inline]
 pub fn value<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<u8>();
     (0..=size_of_val(value) / LINE_BYTES).for_each(|number| line(start.wrapping_add(number * LINE_BYTES)));

@@ -222,16 +222,6 @@ impl CommittedBatch {
         self.batch.iter().flat_map(|batch| batch.txns()).enumerate().map(|(index, txn)| (txn, self.step(index)))
     }
 
-    /// Starts loading what a shard reads a few transactions after the one at `index`. Another core has written it.
-    #[inline]
-    pub(crate) fn prefetch_after(&self, index: usize) {
-        const TXNS_AHEAD: usize = 8;
-        if let (Some(batch), Some(step)) = (&self.batch, self.steps.get(index + TXNS_AHEAD)) {
-            batch.prefetch_txn(index + TXNS_AHEAD);
-            self.results.get(step.results.start).into_iter().for_each(prefetch::value);
-        }
-    }
-
     #[inline]
     pub fn step(&self, index: usize) -> TxnOutcome<'_> {
         let StoredTxnOutcome { before, results, changes, session, has_skipped } = &self.steps[index];

@@ -41,7 +41,7 @@ pub(super) struct NodeLookup<'a> {
 }
 
 impl NodeLookup<'_> {
-    #[inline(always)]
+    #[inline]
     pub(super) fn node(&self) -> Option<NodeView> {
         self.fields.map(decode_node)
     }
@@ -98,12 +98,12 @@ impl<'a> ShardLookups<'a> {
     }
 
     /// Takes the lookups of the request's next change.
-    #[inline(always)]
+    #[inline]
     pub(super) fn next_change(&mut self) -> ChangeLookups<'a> {
         ChangeLookups { parent: self.next_node(), node: self.next_node() }
     }
 
-    #[inline(always)]
+    #[inline]
     fn next_node(&mut self) -> Option<NodeLookup<'a>> {
         let fields = match *self.changes.split_off_first()? {
             SKIPPED => return None,

@@ -4,7 +4,6 @@ use super::backlog::CHUNK_BYTES;
 use super::conn::ClientConn;
 use super::connection_table::ConnectionTable;
 use crate::conn_id::ConnId;
-use falconer_wire::prefetch;
 use std::collections::VecDeque;
 
 /// Connections flushed per loop iteration for watch events alone. Each costs about 10 us in the kernel, which delays responses.
@@ -15,8 +14,6 @@ const BYTES_PER_EVENT_FLUSH: usize = 8 << 10;
 /// Output buffers are kept for all flushes of one iteration. Only this many may be large.
 const LARGE_SPARES_MAX: usize = 64;
 const SMALL_SPARE_BYTES_MAX: usize = 1 << 10;
-/// The part of the next spare buffer that is prefetched: enough for one small response or event.
-const PREFETCHED_OUTPUT_BYTES: usize = 320;
 
 /// An action that the event loop must perform for a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -105,9 +102,6 @@ impl ActionQueue {
     pub(super) fn attach_output(&mut self, conn: &mut ClientConn) {
         if conn.output.capacity() == 0 {
             conn.output = self.spare_outputs.pop().unwrap_or_default();
-            if let Some(next) = self.spare_outputs.last() {
-                (0..PREFETCHED_OUTPUT_BYTES).step_by(prefetch::LINE_BYTES).for_each(|at| prefetch::line(next.as_ptr().wrapping_add(at)));
-            }
         }
     }
 }

@@ -18,7 +18,6 @@ impl Shard {
     pub fn apply(&mut self, committed: &Arc<CommittedBatch>) {
         self.readers.on_batch(&mut self.ctx, committed);
         for (index, (txn, step)) in committed.steps().enumerate() {
-            committed.prefetch_after(index);
             if let Some(view) = step.before {
                 self.advance_view(view);
             }

@@ -229,7 +229,7 @@ impl ShardMetrics {
     }
 
     /// Records the response to a request that arrived at `at_us`.
-    #[inline(always)]
+    #[inline]
     pub(super) fn on_response(&mut self, conn: &mut ClientConn, xid: i32, op: i32, zxid: Zxid, at_us: u64) {
         if !COUNTS {
             return;

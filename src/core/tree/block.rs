@@ -62,7 +62,7 @@ impl NodeHeader {
     }
 
     /// Writes the header and returns the rest of the block, which holds the length-prefixed label and the data.
-    #[inline(always)]
+    #[inline]
     fn write<'o>(&self, out: &'o mut [u64], data: Option<&[u8]>) -> &'o mut [u8] {
         assert!(self.acl < ACLS_MAX, "more than 2 billion ACLs");
         let sizes = u64::from(data.map_or(NULL, |d| d.len() as u32)) | u64::from(self.acl) << 32;
@@ -132,7 +132,7 @@ impl<'a> NodeBlock<'a> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn label(self) -> &'a [u8] {
         &self.rest()[self.label_range()]
     }

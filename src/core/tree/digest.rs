@@ -50,7 +50,7 @@ pub(super) struct StatItem {
 
 impl StatItem {
     /// `acl` is the ACL's content hash.
-    #[inline(always)]
+    #[inline]
     pub(super) fn new(path_hash: u64, node: &NodeHeader, extra: Option<&NodeExtra>, acl: u64) -> StatItem {
         let (pzxid, owner, aversion, creates, count) =
             extra.map_or((node.czxid, 0, 0, 0, 0), |e| (e.pzxid, e.owner, e.aversion, e.creates, e.count));
@@ -67,7 +67,7 @@ impl StatItem {
         StatItem { fields: fields.finish(), path_hash }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn hash(&self) -> u128 {
         xxh3_128_with_seed(&self.fields, self.path_hash)
     }

@@ -62,8 +62,6 @@ const GARBAGE_WORDS: usize = 8 * CHUNK_WORDS;
 const LINE_WORDS: usize = 8;
 /// Longer objects are left to the hardware prefetcher.
 const PREFETCHED_WORDS_MAX: usize = 256;
-/// Prefetch distance, in objects, while freeing.
-const FREED_AHEAD: usize = 12;
 /// Limit on the recently freed slots of all size classes: about what a few large batches replace. Sanitizers must see every free.
 const RECENT_WORDS_MAX: usize = if cfg!(asan) { 0 } else { 16 * CHUNK_WORDS };
 /// Prefetch distance, in slots of one size class, while reusing them.
@@ -110,7 +108,7 @@ impl<'a> HeapRef<'a> {
 
     /// Returns the payload of an object that was allocated with [`PAGE_WORDS`]. This does not read the header, which is often in another
     /// cache line than the word that the caller needs.
-    #[inline(always)]
+    #[inline]
     pub(super) fn page(self, handle: HeapHandle) -> &'a [u64; PAGE_WORDS] {
         debug_assert_eq!(self.words(handle).len() + 1, stride(PAGE_WORDS + 1));
         // SAFETY: `at` guarantees that the words are accessible. As in `words`, they are not written.
@@ -118,7 +116,7 @@ impl<'a> HeapRef<'a> {
     }
 
     /// Returns the address of the object's header. Panics unless that and the [`LEN_MASK`] words after it are accessible.
-    #[inline(always)]
+    #[inline]
     fn at(self, handle: HeapHandle) -> *mut u64 {
         // SAFETY: `base` is that of a region, which outlives this borrow.
         if handle.0 >= unsafe { HeapRegion::handle_limit(self.base) } {
@@ -128,7 +126,7 @@ impl<'a> HeapRef<'a> {
     }
 
     /// Returns the accessible words that make up the object's payload. Shared and mutable borrows both derive from this pointer.
-    #[inline(always)]
+    #[inline]
     fn payload(self, handle: HeapHandle) -> *mut [u64] {
         match (self.header(handle) & LEN_MASK) as usize {
             len @ 2.. => {
@@ -182,12 +180,6 @@ impl<'a> HeapRef<'a> {
             (lines..words / LINE_WORDS + 1).for_each(|line| self.prefetch_word(handle, line * LINE_WORDS));
             self.prefetch_word(handle, words);
         }
-    }
-
-    /// Like [`HeapRef::prefetch`], for lines that are about to be written.
-    #[inline]
-    fn prefetch_for_write(self, handle: HeapHandle, lines: usize) {
-        prefetch::lines_for_write(self.base.wrapping_add(handle.0 as usize).cast(), lines);
     }
 
     /// Prefetches one word of the object. The header is word 0.
@@ -256,7 +248,7 @@ pub(super) struct Heap {
 }
 
 /// Rounds a size up to its size class, so that objects of similar size can reuse each other's slots. Wastes at most a sixteenth.
-#[inline(always)]
+#[inline]
 fn stride(words: usize) -> usize {
     match words {
         ..=32 => words.max(2),
@@ -326,7 +318,7 @@ impl Heap {
         unsafe { &mut *self.new_payload(handle) }
     }
 
-    #[inline(always)]
+    #[inline]
     fn new_payload(&self, handle: HeapHandle) -> *mut [u64] {
         assert!(self.is_new(handle), "a published object is immutable");
         self.mem().payload(handle)
@@ -362,7 +354,9 @@ impl Heap {
                     group.for_each(|slot| prefetch::line_for_write(self.region.base.wrapping_add(slot.0 as usize).cast()));
                 }
                 // Five addresses that span the slot need no branch on its size.
-                (0..5).for_each(|part| self.mem().prefetch_for_write(HeapHandle(ahead.0 + (part * (stride / 4)) as u64), 1));
+                (0..5).for_each(|part| {
+                    prefetch::line_for_write(self.region.base.wrapping_add(ahead.0 as usize + part * (stride / 4)).cast())
+                });
                 self.recent_words -= stride;
                 handle
             }
@@ -453,7 +447,7 @@ impl Heap {
     }
 
     /// Like [`Heap::words_mut`], for a [page](HeapRef::page).
-    #[inline(always)]
+    #[inline]
     pub(super) fn page_mut(&mut self, handle: HeapHandle) -> &mut [u64; PAGE_WORDS] {
         let header = self.building << LEN_BITS | stride(PAGE_WORDS + 1) as u64;
         assert!(self.mem().header(handle) == header, "a published object is immutable");
@@ -468,7 +462,7 @@ impl Heap {
         if self.is_new(handle) { self.discard(handle) } else { self.retire_published(handle, self.mem().words(handle).len()) }
     }
 
-    #[inline(always)]
+    #[inline]
     fn retire_published(&mut self, handle: HeapHandle, words: usize) {
         self.garbage_words += words;
         self.versions.retire(handle);
@@ -519,9 +513,8 @@ impl Heap {
         self.versions.reclaim(retired + FREED_PER_VERSION, |handle| mem.created_in(*handle), &mut self.unreachable);
         self.garbage_objects = self.garbage_objects + retired - self.unreachable.len();
         let (mut unreachable, mut freed_words) = (std::mem::take(&mut self.unreachable), 0);
-        for (at, &handle) in unreachable.iter().enumerate() {
+        for &handle in &unreachable {
             freed_words += self.keep_for_reuse(handle).unwrap_or_else(|| {
-                unreachable.get(at + FREED_AHEAD).into_iter().for_each(|ahead| mem.prefetch_for_write(*ahead, 1));
                 let words = mem.words(handle).len();
                 self.chunks.free(handle);
                 words

@@ -38,7 +38,7 @@ pub(super) fn makes_parent_busy(changes: u32) -> bool {
 }
 
 /// Compares names of equal length. Most names are short enough that calling `memcmp` would cost more than the comparison.
-#[inline(always)]
+#[inline]
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     match one.len() {
         4..8 => one.first_chunk::<4>() == other.first_chunk() && one.last_chunk::<4>() == other.last_chunk(),
@@ -69,7 +69,7 @@ pub(super) struct NodeExtra {
 }
 
 impl NodeExtra {
-    #[inline(always)]
+    #[inline]
     fn read(words: &[u64]) -> NodeExtra {
         NodeExtra {
             pzxid: Zxid(words[0]),
@@ -84,7 +84,7 @@ impl NodeExtra {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn words(&self) -> [u64; RECORD_WORDS] {
         [
             self.pzxid.0,
@@ -196,12 +196,12 @@ impl NodeStore {
     }
 
     /// Returns the record of a node that has a number.
-    #[inline(always)]
+    #[inline]
     pub(super) fn record(&self, mem: HeapRef<'_>, number: u32) -> NodeExtra {
         NodeExtra::read(self.extras.get(mem, number))
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn extra(&self, mem: HeapRef<'_>, number: u32) -> Option<NodeExtra> {
         if number == NONE { None } else { Some(self.record(mem, number)) }
     }
@@ -273,7 +273,7 @@ impl NodeStore {
         self.record(mem, number).node
     }
 
-    #[inline(always)]
+    #[inline]
     fn parent_node<'a>(&self, mem: HeapRef<'a>, node: NodeBlock<'a>) -> NodeBlock<'a> {
         NodeBlock::at(mem, self.numbered(mem, node.parent()))
     }

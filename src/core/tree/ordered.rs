@@ -124,7 +124,7 @@ static PREFIX_MASKS: [u128; 256] = {
 };
 
 impl SearchKey<'_> {
-    #[inline(always)]
+    #[inline]
     fn of(bytes: &[u8]) -> SearchKey<'_> {
         let head = &bytes[..bytes.len().min(16)];
         let (high, low) = match head.first_chunk().zip(head.last_chunk()) {
@@ -141,7 +141,7 @@ fn shortest_separator<'k>(last: &[u8], first: &'k [u8]) -> &'k [u8] {
 }
 
 impl<'a> BTreeBlock<'a> {
-    #[inline(always)]
+    #[inline]
     fn read<const VALUED: bool>(mem: HeapRef<'a>, handle: HeapHandle) -> BTreeBlock<'a> {
         let words = mem.words(handle);
         let mask = (1 << OFFSET_BITS) - 1;
@@ -169,7 +169,7 @@ impl<'a> BTreeBlock<'a> {
     }
 
     /// Returns the offset of each entry.
-    #[inline(always)]
+    #[inline]
     fn starts(&self) -> impl Iterator<Item = usize> {
         let mut next = 0;
         std::iter::from_fn(move || {
@@ -186,7 +186,7 @@ impl<'a> BTreeBlock<'a> {
     }
 
     /// Compares the entry at `at` with `key`. Also returns the offset after the entry's key.
-    #[inline(always)]
+    #[inline]
     fn compare(&self, at: usize, key: SearchKey<'_>) -> (Ordering, usize) {
         if let Some(&[len, ref head @ ..]) = self.padded.get(at..at + 17).and_then(|bytes| bytes.first_chunk::<17>())
             && len != LONG
@@ -241,7 +241,7 @@ impl<'a> BTreeBlock<'a> {
         HeapHandle::of(u64::from_le_bytes(*self.entries[..end].last_chunk().expect("an inner entry ends with a handle")))
     }
 
-    #[inline(always)]
+    #[inline]
     fn has_room_for(&self, entry_bytes: usize) -> bool {
         let bytes_max = if self.level > 0 { INNER_BYTES } else { BLOCK_BYTES };
         self.entries.len() + entry_bytes <= bytes_max.max(SPLIT_ENTRIES_MIN * entry_bytes)
@@ -284,7 +284,7 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     }
 
     /// Makes `child` the block at the end of `path`, and copies the published blocks above it.
-    #[inline(always)]
+    #[inline]
     fn relink(&mut self, heap: &mut Heap, path: &[BTreeStep], mut child: HeapHandle) {
         for step in path.iter().rev() {
             if step.child == child {

@@ -115,7 +115,7 @@ pub(crate) fn sequential(prefix: &str, creates: u32) -> String {
 }
 
 /// Formats a parent's number of child creations.
-pub(super) fn sequence_digits(mut creates: u32) -> [u8; 10] {
+fn sequence_digits(mut creates: u32) -> [u8; 10] {
     let mut digits = [b'0'; 10];
     for digit in digits.iter_mut().rev() {
         (*digit, creates) = (b'0' + (creates % 10) as u8, creates / 10);

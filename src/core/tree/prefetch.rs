@@ -4,7 +4,6 @@
 //! hint and never affects results.
 
 use super::block::NONE;
-use super::heap::HeapHandle;
 use super::ordered::HeapBTree;
 use super::trie::{NODE_LINES, TOGETHER};
 use super::{ChangePath, TreeState, TreeView, path};
@@ -23,23 +22,12 @@ pub struct PathPrefetcher<'v> {
     /// The number of parents among the keys, and the key of the last.
     parents: usize,
     last_parent: u64,
-    /// For sequential nodes, the position of the parent's key and the length of the prefix, and the prefixes with room for their digits.
-    sequential: SmallVec<[(u8, u16); TOGETHER]>,
-    prefixes: Vec<u8>,
 }
 
 impl TreeView {
     /// Returns a prefetcher, or `None` if the tree is too small to benefit.
     pub fn prefetch(&self) -> Option<PathPrefetcher<'_>> {
-        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher {
-            view: self,
-            keys: [0; TOGETHER],
-            len: 0,
-            parents: 0,
-            last_parent: 0,
-            sequential: SmallVec::new(),
-            prefixes: Vec::new(),
-        })
+        (self.node_count() >= NODES_MIN).then(|| PathPrefetcher { view: self, keys: [0; TOGETHER], len: 0, parents: 0, last_parent: 0 })
     }
 
     /// Returns the `items` unchanged, and prefetches the nodes at their paths one group at a time.
@@ -95,9 +83,6 @@ impl PathPrefetcher<'_> {
                 let key = self.view.root.nodes.key(&write.path[..path::last_slash(write.path).unwrap_or(0)]);
                 if std::mem::replace(&mut self.last_parent, key) != key {
                     self.parents += 1;
-                    if write.is_sequential {
-                        self.add_sequential(write.path);
-                    }
                     self.add_key(key);
                 }
             }
@@ -105,33 +90,11 @@ impl PathPrefetcher<'_> {
         count
     }
 
-    /// Call before adding the parent's key.
-    fn add_sequential(&mut self, prefix: &[u8]) {
-        if let Ok(len) = u16::try_from(prefix.len() + 10) {
-            self.sequential.push((self.len as u8, len));
-            self.prefixes.reserve(1024usize.saturating_sub(self.prefixes.len()));
-            self.prefixes.extend_from_slice(prefix);
-            self.prefixes.extend_from_slice(&[0; 10]);
-        }
-    }
-
-    /// Adds the next sequential child of each parent that has been `found`.
-    fn add_children(&mut self, found: &[HeapHandle]) {
-        let mut prefixes = &mut self.prefixes[..];
-        for (at, len) in &self.sequential {
-            let (path, parent) = (prefixes.split_off_mut(..usize::from(*len)).expect("each has a prefix"), found[usize::from(*at)]);
-            if !parent.is_none() {
-                *path.last_chunk_mut().expect("the digits have room") = path::sequence_digits(self.view.node(parent).creates());
-                (self.keys[self.len], self.len) = (self.view.root.nodes.key(path), self.len + 1);
-            }
-        }
-    }
-
     #[inline]
     fn add_key(&mut self, key: u64) {
         self.keys[self.len] = key;
         self.len += 1;
-        while self.len == TOGETHER {
+        if self.len == TOGETHER {
             self.flush();
         }
     }
@@ -145,18 +108,13 @@ impl PathPrefetcher<'_> {
                 nodes.prefetch_records_of(mem, &found);
             }
             nodes.prefetch_lineages(mem, &found);
-            self.add_children(&found);
         }
-        self.sequential.clear();
-        self.prefixes.clear();
     }
 }
 
 impl Drop for PathPrefetcher<'_> {
     fn drop(&mut self) {
-        while self.len > 0 {
-            self.flush();
-        }
+        self.flush();
     }
 }
 

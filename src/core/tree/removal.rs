@@ -198,7 +198,7 @@ impl<'a, 's, 'o, 't> Removal<'a, 's, 'o, 't> {
 }
 
 impl TreeState {
-    #[inline(always)]
+    #[inline]
     fn unlink<'n>(
         &mut self,
         parent: u32,

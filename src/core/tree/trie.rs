@@ -230,7 +230,7 @@ impl Trie {
     }
 
     /// Points the links for all hashes that share their first `bits` with `hash` at `bucket`.
-    #[inline(always)]
+    #[inline]
     fn link_bucket(heap: &mut Heap, place: BucketLocation, hash: u64, bits: u32, bucket: HeapHandle) {
         if bucket == place.bucket {
             return;
@@ -311,7 +311,7 @@ impl Trie {
     }
 }
 
-#[inline(always)]
+#[inline]
 fn position(bucket: &[u64], hash: u64, node: HeapHandle) -> usize {
     let (wanted, first) = (entry(hash, node), rank(bucket, hash));
     let further = entries(bucket)[first..].iter().position(|entry| *entry == wanted);

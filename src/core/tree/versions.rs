@@ -43,7 +43,7 @@ impl<T> BlockStack<T> {
         self.full.len() * Self::BLOCK + self.top.len()
     }
 
-    #[inline(always)]
+    #[inline]
     fn push(&mut self, what: T) {
         if self.top.len() == Self::BLOCK {
             self.add_block();
@@ -95,7 +95,7 @@ impl<V, T> VersionTracker<V, T> {
     }
 
     /// Retires an object. The newest published version is the last that reaches it.
-    #[inline(always)]
+    #[inline]
     pub(super) fn retire(&mut self, what: T) {
         self.retired.push(what);
     }

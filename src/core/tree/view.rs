@@ -77,13 +77,13 @@ impl TreeView {
         std::str::from_utf8(node.data()?).ok()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn node(&self, handle: HeapHandle) -> NodeRef<'_> {
         NodeRef { view: self, node: NodeBlock::at(self.reader.mem(), handle) }
     }
 
     /// The node with this number, which must be in use.
-    #[inline(always)]
+    #[inline]
     pub(super) fn numbered(&self, number: u32) -> NodeRef<'_> {
         self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
@@ -229,7 +229,7 @@ impl<'a> NodeRef<'a> {
         Some(self.node.number()).filter(|number| *number != NONE)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn extra(&self) -> Option<NodeExtra> {
         self.view.root.nodes.extra(self.view.reader.mem(), self.node.number())
     }
@@ -408,7 +408,7 @@ impl<'a> NodeRef<'a> {
         self.unhashed_stat(path.hash, extra).hash()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn unhashed_stat(&self, path_hash: u64, extra: Option<&NodeExtra>) -> digest::StatItem {
         digest::StatItem::new(path_hash, &self.node.fields(), extra, self.view.acls.hash(self.acl_id()))
     }

@@ -52,7 +52,7 @@ impl ChangeSlots {
 }
 
 impl FilterProbe {
-    #[inline(always)]
+    #[inline]
     fn of(slot: u16, modes: u8) -> FilterProbe {
         let classes = (0..).zip(CLASSES).filter(|(_, class)| modes & class == *class);
         FilterProbe(usize::from(slot / 64), classes.map(|(bit, _)| 1 << bit).sum::<u64>() << (slot % 64))

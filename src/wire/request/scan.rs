@@ -53,7 +53,7 @@ impl<'a> NodeWrite<'a> {
 }
 
 /// Like [`NodeWrite::skip_in_multi`], for a getData, getChildren or exists. Returns its opcode.
-#[inline(always)]
+#[inline]
 pub(super) fn skip_read_in_multi(r: &mut JuteReader<'_>) -> Option<i32> {
     let mut after = *r;
     let (op, false, _err) = (after.i32().ok()?, after.bool().ok()?, after.i32().ok()?) else { return None };

@@ -129,7 +129,6 @@ impl ChunkAllocator {
                     let handle = HeapHandle((start + chunk.fresh as usize) as u64);
                     chunk.fresh += stride as u16;
                     chunk.used += 1;
-                    prefetch::lines_for_write(self.at(handle).wrapping_add(2 * stride).cast(), (stride / LINE_WORDS + 1).min(5));
                     return handle;
                 }
                 chunk.listed = false;
