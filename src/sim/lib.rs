@@ -19,6 +19,7 @@ pub mod model;
 pub mod mutants;
 pub mod net;
 pub mod plan;
+mod preload;
 pub mod process;
 pub mod recipes;
 pub mod regressions;

@@ -3,6 +3,7 @@
 use super::*;
 use crate::damage;
 use crate::faulty_peer;
+use crate::preload::SimPreload;
 use crate::process::SimThread;
 use crate::request::ReconfigSpec;
 use falconer_core::log::recovery::RecoveredLog;
@@ -502,7 +503,13 @@ impl World {
         let fails = machine.fail_read.take();
         fails.into_iter().for_each(|read| machine.disk.strike_read(read));
         let incarnation = machine.next_incarnation;
-        let opened = if settings.members.is_some() { repair::open(&machine.disk, false, || ()) } else { recovery::open(&machine.disk) };
+        // A plan counts the reads of a plain start to select the one that fails.
+        let mut preload = None;
+        let opened = match (fails, settings.members.is_some()) {
+            (None, is_member) => SimPreload::open(&machine.disk, is_member, &mut preload),
+            (Some(_), true) => repair::open(&machine.disk, false, || ()),
+            (Some(_), false) => recovery::open(&machine.disk),
+        };
         let started = opened
             .map(|found| found.salted(machine.salt))
             .map_err(LoadError::from)
@@ -521,6 +528,9 @@ impl World {
             }
             Err(error) => panic!("B2: server {server} does not start: {error}"),
         };
+        if let Some(preload) = preload {
+            preload.assert_becomes(process.shards[0].replica.state(), &machine.disk, &found);
+        }
         machine.run = found.run();
         machine.next_incarnation += 1;
         if self.plan.limited_server() == Some(server) {

@@ -29,6 +29,7 @@ const RARE: &[&str] = &[
     "peer snapshot installed",
     "protocol version upgraded",
     "read error at startup",
+    "batches applied while recovery scans the log",
     "request deferred behind a large transaction",
     "requests in flight abandoned",
     "requests in flight resubmitted to the next leader",

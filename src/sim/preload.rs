@@ -1,0 +1,66 @@
+//! Opens a data directory as the server does, with a tree that is loaded while recovery scans the log.
+
+use falconer_core::log::ScannedBatches;
+use falconer_core::log::recovery::{ConcurrentLoad, RecoveredLog, RecoveryError, named_snapshot, sync_and_inspect_beside};
+use falconer_core::log::repair::accept_repairable;
+use falconer_core::log::snapshot::SnapshotPointer;
+use falconer_core::pipeline::load_snapshot;
+use falconer_core::testing::disk::SimDisk;
+use falconer_core::tree::{LogReplayer, TreeView};
+use falconer_wire::aligned::AlignedBuf;
+use falconer_wire::zxid::Zxid;
+
+/// The snapshot that the superblock names, and the scanned batches after it.
+pub(crate) struct SimPreload {
+    pointer: SnapshotPointer,
+    scanned: ScannedBatches,
+    replayer: LogReplayer,
+}
+
+impl SimPreload {
+    /// Recovers the directory and begins the next run. There is no preload without an intact snapshot.
+    pub(crate) fn open(disk: &SimDisk, is_member: bool, preload: &mut Option<SimPreload>) -> Result<RecoveredLog, RecoveryError> {
+        let inspected = sync_and_inspect_beside(disk, || {
+            *preload = SimPreload::begin(disk);
+            preload.as_mut()
+        });
+        let found = if is_member { accept_repairable(disk, inspected) } else { inspected }?.next_run(false);
+        found.begin_run(disk)?;
+        Ok(found)
+    }
+
+    fn begin(disk: &SimDisk) -> Option<SimPreload> {
+        let (pointer, cluster) = named_snapshot(disk)?;
+        let state = load_snapshot(disk, &pointer, cluster, 0, |_| ()).ok()?;
+        Some(SimPreload { pointer, scanned: ScannedBatches::new(pointer.position, Zxid::MAX), replayer: LogReplayer::new(state) })
+    }
+
+    /// Panics if a server would use this tree, and the rest of the log does not turn it into the one that a plain load has given.
+    pub(crate) fn assert_becomes(self, loaded: &TreeView, disk: &SimDisk, found: &RecoveredLog) {
+        let state = self.replayer.finish();
+        let after = state.applied();
+        if found.snapshot != Some(self.pointer) || after > found.committed {
+            return;
+        }
+        if after > self.pointer.position.zxid {
+            falconer_wire::mark!("batches applied while recovery scans the log");
+        }
+        let mut replayer = LogReplayer::new(state);
+        found.replay_after(disk, after, found.committed, |batch| replayer.apply(batch), |_, _| ()).expect("the plain load has read this");
+        let state = replayer.finish();
+        assert_eq!((state.applied(), state.digest()), (loaded.applied(), loaded.digest()), "B2: the single read gives another tree");
+    }
+}
+
+impl ConcurrentLoad for &mut SimPreload {
+    fn on_frame(&mut self, frame: &[u8], _log_bytes: u64) {
+        self.scanned.push(frame, || AlignedBuf::with_capacity(0));
+        while let Some(batch) = self.scanned.pop_committed() {
+            self.replayer.apply(&batch);
+        }
+    }
+
+    fn verdict(self) -> Option<SnapshotPointer> {
+        Some(self.pointer)
+    }
+}
