@@ -91,6 +91,7 @@ const LARGE: &[&str] = &[
     "bootstrap:delays=1,faults=1",
     "bootstrap-loss:delays=1",
     "plain:delays=1,timeouts=2,writes=1",
+    "loss:faults=1,changes=1",
     "witnessed-rollback:timeouts=3,faults=1,writes=1",
     "protected-rollback:delays=1,faults=1",
     "protected-rollback:timeouts=1,faults=1,writes=1",
