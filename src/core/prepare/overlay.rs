@@ -56,7 +56,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(node: NodeRef<'_>) -> NodeView {
         // One lookup of the node's record serves all fields.
         let (stat, creates, owner) = node.stat_with_internals();

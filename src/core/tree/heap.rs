@@ -126,7 +126,7 @@ impl<'a> HeapRef<'a> {
     }
 
     /// Returns the accessible words that make up the object's payload. Shared and mutable borrows both derive from this pointer.
-    #[inline]
+    #[inline(always)]
     fn payload(self, handle: HeapHandle) -> *mut [u64] {
         match (self.header(handle) & LEN_MASK) as usize {
             len @ 2.. => {
@@ -318,7 +318,7 @@ impl Heap {
         unsafe { &mut *self.new_payload(handle) }
     }
 
-    #[inline]
+    #[inline(always)]
     fn new_payload(&self, handle: HeapHandle) -> *mut [u64] {
         assert!(self.is_new(handle), "a published object is immutable");
         self.mem().payload(handle)

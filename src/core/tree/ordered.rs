@@ -186,7 +186,7 @@ impl<'a> BTreeBlock<'a> {
     }
 
     /// Compares the entry at `at` with `key`. Also returns the offset after the entry's key.
-    #[inline]
+    #[inline(always)]
     fn compare(&self, at: usize, key: SearchKey<'_>) -> (Ordering, usize) {
         if let Some(&[len, ref head @ ..]) = self.padded.get(at..at + 17).and_then(|bytes| bytes.first_chunk::<17>())
             && len != LONG
@@ -284,7 +284,7 @@ impl<const VALUED: bool> HeapBTree<VALUED> {
     }
 
     /// Makes `child` the block at the end of `path`, and copies the published blocks above it.
-    #[inline]
+    #[inline(always)]
     fn relink(&mut self, heap: &mut Heap, path: &[BTreeStep], mut child: HeapHandle) {
         for step in path.iter().rev() {
             if step.child == child {

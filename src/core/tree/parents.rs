@@ -28,7 +28,7 @@ impl OpenParents {
 
 impl TreeState {
     /// Call before the record of the parent at `path` gains or loses a child.
-    #[inline]
+    #[inline(always)]
     pub(super) fn open_parent(&mut self, number: u32, record: &NodeExtra, path: HashedPath<'_>) {
         let slot = number as usize % SLOTS;
         match self.parents.number_in(slot) {

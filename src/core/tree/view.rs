@@ -83,7 +83,7 @@ impl TreeView {
     }
 
     /// The node with this number, which must be in use.
-    #[inline]
+    #[inline(always)]
     pub(super) fn numbered(&self, number: u32) -> NodeRef<'_> {
         self.node(self.root.nodes.numbered(self.reader.mem(), number))
     }
