@@ -253,6 +253,11 @@ impl Pipeline {
     /// Runs one loop iteration: orders the new requests and starts the next log write.
     pub fn run_iteration(&mut self, inputs: &mut impl PipelineInputs, now: ClockReading) {
         if self.is_busy() {
+            // A batch that was sent ahead must not wait for the tree, or its wait counts as a lag of the disk and deposes this leader.
+            let is_log_behind = self.leads() && self.sequencer.zab().appended().zxid > self.journal.appended().zxid;
+            if is_log_behind && !falconer_wire::mutant!(BusyLeaderLeavesLogIdle) {
+                self.append(now);
+            }
             self.sequencer.keep_alive(now.ms);
             return self.drain_effects(now);
         }
