@@ -82,8 +82,8 @@ impl SnapshotPreload {
         match self {
             SnapshotPreload::Loading(loader) => {
                 let (pointer, state) = loader.join().expect("the loader thread panicked")?;
-                let until = recovered.committed.min(feed.unrecorded_after()).max(pointer.position.zxid);
-                (Some(pointer) == recovered.snapshot && state.applied() <= until).then_some(state)
+                let is_recorded = state.applied() <= feed.unrecorded_after().max(pointer.position.zxid);
+                (recovered.confirms(pointer, state.applied()) && is_recorded).then_some(state)
             }
             SnapshotPreload::Loaded(state) => Some(*state),
         }

@@ -39,7 +39,7 @@ impl SimPreload {
     pub(crate) fn assert_becomes(self, loaded: &TreeView, disk: &SimDisk, found: &RecoveredLog) {
         let state = self.replayer.finish();
         let after = state.applied();
-        if found.snapshot != Some(self.pointer) || after > found.committed {
+        if !found.confirms(self.pointer, after) {
             return;
         }
         if after > self.pointer.position.zxid {

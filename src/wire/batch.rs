@@ -14,7 +14,6 @@
 use crate::aligned::AlignedBuf;
 use crate::archived::{self, ArchiveScratch};
 use crate::limits::{BATCH_BYTES_POOLED, BATCH_TXNS_MAX, BLOCK_BYTES, TXN_BYTES_MAX};
-use crate::prefetch::{self, LINE_BYTES};
 use crate::txn::{ArchivedOp, ArchivedTxn, Change, Op, Txn};
 use crate::zxid::Zxid;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -335,16 +334,6 @@ impl Batch {
             let (start, end) = self.range(i as u32);
             archived::access(&self.buf[start..end])
         })
-    }
-
-    /// Starts loading the fixed part of a transaction, if the batch has that many.
-    #[doc(hidden)]
-    #[inline]
-    pub fn prefetch_txn(&self, index: usize) {
-        if index < self.header.count as usize {
-            let end = self.buf.as_ptr().wrapping_add(self.range(index as u32).1);
-            [1, 1 + LINE_BYTES, size_of::<ArchivedTxn<'_>>()].into_iter().for_each(|back| prefetch::line(end.wrapping_sub(back)));
-        }
     }
 
     /// Returns whether the batch replaces the whole tree.

@@ -7,6 +7,7 @@ pub mod aligned;
 pub mod archived;
 pub mod batch;
 pub mod code;
+mod compat;
 pub mod create_mode;
 pub mod feed;
 mod framing;

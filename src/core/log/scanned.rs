@@ -3,8 +3,11 @@
 //! These are the batches that continue the snapshot and that a later batch records as committed. A scan that succeeds confirms all of them.
 
 use super::load::copy;
+use super::recovery::RecoveredLog;
+use super::snapshot::SnapshotPointer;
 use falconer_wire::aligned::AlignedBuf;
 use falconer_wire::batch::{Batch, LogPosition};
+use falconer_wire::mutant;
 use falconer_wire::zxid::Zxid;
 use std::collections::VecDeque;
 
@@ -34,6 +37,15 @@ impl ScannedBatches {
     }
 
     pub fn pop_committed(&mut self) -> Option<Batch> {
-        self.waiting.pop_front_if(|batch| batch.position().zxid <= self.committed)
+        self.waiting.pop_front_if(|batch| batch.position().zxid <= self.committed || mutant!(PreloadsUncommitted))
+    }
+}
+
+impl RecoveredLog {
+    /// Returns whether a tree that was loaded from `snapshot`, and has applied scanned batches up to `applied`, is a committed state of
+    /// this history.
+    #[doc(hidden)]
+    pub fn confirms(&self, snapshot: SnapshotPointer, applied: Zxid) -> bool {
+        self.snapshot == Some(snapshot) && (applied <= self.committed.max(snapshot.position.zxid) || mutant!(PreloadsUncommitted))
     }
 }

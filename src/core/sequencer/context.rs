@@ -4,6 +4,7 @@ use super::SequencerConfig;
 use super::clients::ClientIdentities;
 use super::gate::ClientGate;
 use super::in_flight::RequestsInFlight;
+use super::leadership::Leader;
 use super::memory::EnsembleMemory;
 use super::outbox::{Outbox, SequencerEffect};
 use super::owners::SessionOwners;
@@ -95,9 +96,12 @@ impl SequencerContext {
         self.validation.is_some() || !self.proposals.is_replicated()
     }
 
-    /// Returns whether every proposal is logged and committed.
-    pub(super) fn is_drained(&self) -> bool {
-        !self.holds_proposals() && self.proposals.first_ahead().is_none() && self.zab.appended().zxid == self.zab.committed()
+    /// Returns whether every proposal is logged and committed, and no reconfiguration is under way.
+    pub(super) fn is_drained(&self, leader: Option<&Leader>) -> bool {
+        leader.is_none_or(|leader| leader.reconfig.is_none())
+            && !self.holds_proposals()
+            && self.proposals.first_ahead().is_none()
+            && self.zab.appended().zxid == self.zab.committed()
     }
 
     /// Returns whether this leader may propose more.

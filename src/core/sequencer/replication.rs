@@ -151,11 +151,10 @@ impl Sequencer {
             self.ctx.zab.renew(now_ms);
         }
         let leads = matches!(self.ctx.zab.role_status(), RoleStatus::Leading { .. });
-        let reconfigures = self.leader.as_deref().is_some_and(|leader| leader.reconfig.is_some());
-        if self.ctx.leaving && !self.ctx.zab.has_left() && (!leads || !reconfigures && self.ctx.is_drained()) {
+        if self.ctx.leaving && !self.ctx.zab.has_left() && (!leads || self.ctx.is_drained(self.leader.as_deref())) {
             self.ctx.zab.leave(now_ms);
         }
-        if self.ctx.zab.is_yielding() && !reconfigures && self.ctx.is_drained() {
+        if self.ctx.zab.is_yielding() && self.ctx.is_drained(self.leader.as_deref()) {
             self.ctx.zab.yield_to_others(now_ms);
         }
         // A follower that is catching up reports too, because the leader waits for it before expiring its former clients.

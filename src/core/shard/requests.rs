@@ -47,21 +47,10 @@ impl Shard {
     /// Serves the connection's held requests and executes its buffered input, as far as limits allow.
     pub(super) fn run(&mut self, conn: &mut ClientConn) {
         self.reads().serve_held(conn);
-        loop {
-            if !conn.input.is_empty() && conn.phase != ConnPhase::Closing {
-                let mut input = std::mem::take(&mut conn.input);
-                let used = self.execute(conn, input.waiting());
-                input.advance(used);
-                conn.input = input;
-                // A connection that waits for its client must not keep others from staging their writes.
-                if !conn.waits {
-                    self.ctx.submits.unstage(conn.id);
-                }
-            }
-            if conn.keeper.is_none() || !self.ctx.decode_input(conn) {
-                break;
-            }
+        self.execute_buffered(conn);
+        while conn.keeper.is_some() && self.ctx.decode_input(conn) {
             self.enforce_unparsed_limit(conn);
+            self.execute_buffered(conn);
         }
         if self.shutdown.as_ref().is_some_and(|shutdown| conn.id.slot() < shutdown.draining_slots()) {
             if conn.pending.is_empty() && !conn.waits && !conn.backlog.has_placeholder() && conn.phase != ConnPhase::FourLetter {
@@ -78,6 +67,21 @@ impl Shard {
             }
             Some(false) => self.ctx.actions.push(ShardAction::Resume(conn.id)),
             None => {}
+        }
+    }
+
+    #[inline]
+    fn execute_buffered(&mut self, conn: &mut ClientConn) {
+        if conn.input.is_empty() || conn.phase == ConnPhase::Closing {
+            return;
+        }
+        let mut input = std::mem::take(&mut conn.input);
+        let used = self.execute(conn, input.waiting());
+        input.advance(used);
+        conn.input = input;
+        // A connection that waits for its client must not keep others from staging their writes.
+        if !conn.waits {
+            self.ctx.submits.unstage(conn.id);
         }
     }
 
