@@ -374,7 +374,8 @@ impl SimProcess {
     /// Drops the batches that every shard has applied, so that their views pin no memory.
     pub(crate) fn release_applied(&mut self) {
         let applied = self.shards.iter().map(|shard| shard.applied).min().expect("a server has a shard");
-        self.published.drain(..applied);
+        let unshared = self.published.drain(..applied).filter_map(|committed| Arc::into_inner(Arc::into_inner(committed)?.into_batch()?));
+        unshared.for_each(|batch| self.pipeline.recycle(batch));
         self.shards.iter_mut().for_each(|shard| shard.applied -= applied);
     }
 
