@@ -107,6 +107,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("SlowDiskLeadsOn", "keeps leading although its disk lags without limit"),
     ("BusyLeaderIgnoresDisk", "keeps leading with a stalled disk while a background thread has the tree"),
     ("BusyLeaderLeavesLogIdle", "does not log the batches that it sent ahead while a background thread has the tree"),
+    ("RelaysToLateVoter", "a candidate that has lost answers a late vote as a relay, and is taken for the leader"),
     ("PreloadsUncommitted", "a start applies the uncommitted batches that recovery scans"),
     ("OnlyWholeMessagesCount", "a peer whose large message is still arriving counts as silent"),
     ("HeartbeatsWaitForData", "heartbeats queue behind bulk data"),

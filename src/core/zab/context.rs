@@ -8,7 +8,7 @@ use super::liveness::{AbandonedLeader, LoopActivity};
 use super::log_state::LogState;
 use super::outbox::Outbox;
 use super::priority::Priorities;
-use super::relay::RelayOffers;
+use super::relay::{RelayOffers, RequestedVotes};
 use super::restart::RestartGuard;
 use super::timeouts::Timeouts;
 use super::transitions::Transitions;
@@ -62,6 +62,7 @@ pub(super) struct ZabContext {
     pub activity: LoopActivity,
     pub abandoned: Option<AbandonedLeader>,
     pub relays: RelayOffers,
+    pub requested_votes: RequestedVotes,
 }
 
 impl ZabContext {
@@ -105,6 +106,7 @@ impl ZabContext {
             activity: LoopActivity::new(now_ms),
             abandoned: None,
             relays: RelayOffers::default(),
+            requested_votes: RequestedVotes::default(),
             config,
         }
     }

@@ -7,7 +7,7 @@
 //! a cycle: see [`source_of`].
 
 use super::context::ZabContext;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Observers per relay, as long as other relays are available.
 pub(super) const RELAY_SEATS: usize = 8;
@@ -57,6 +57,29 @@ impl RelayOffers {
         let relays = cx.outbox.peers().filter(|peer| self.is_available(*peer, epoch, cx.now_ms));
         let (voters, observers): (Vec<u16>, Vec<u16>) = relays.partition(|peer| cx.voters.is_voter(*peer));
         source_of(cx.me(), &cx.voters.observers(), &voters, &observers, cx.config.relay_seats).unwrap_or(leader)
+    }
+}
+
+/// The servers whose votes this server has requested in its last campaign, none of which it may relay to in that epoch.
+///
+/// A vote and a request to a relay are the same message. If a candidate that has lost answered a late vote as a relay, the voter would
+/// take it for the leader.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RequestedVotes {
+    epoch: u32,
+    voters: BTreeSet<u16>,
+}
+
+impl RequestedVotes {
+    pub(super) fn insert(&mut self, epoch: u32, voter: u16) {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.voters.clear();
+        }
+        self.voters.insert(voter);
+    }
+
+    pub(super) fn contains(&self, epoch: u32, voter: u16) -> bool {
+        self.epoch == epoch && self.voters.contains(&voter)
     }
 }
 

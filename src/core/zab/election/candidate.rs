@@ -107,6 +107,9 @@ impl CandidateState {
 
     pub(crate) fn request_vote(&self, cx: &mut ZabContext, peer: u16) {
         if self.has_requested && !self.granted.contains_key(&peer) && cx.voters.is_voter(peer) {
+            if cx.config.relays {
+                cx.requested_votes.insert(self.campaign.epoch, peer);
+            }
             cx.send_new_epoch(peer, self.campaign.epoch, self.campaign.term);
         }
     }

@@ -6,7 +6,7 @@ use crate::zab::election::EpochVote;
 use crate::zab::message::PeerMessage;
 use crate::zab::relay::REPORT_BEATS;
 use falconer_wire::members::NO_SERVER;
-use falconer_wire::version;
+use falconer_wire::{mutant, version};
 
 /// Election timeouts for which a server stops relaying after it has lagged for one timeout.
 const RECOVERY_TIMEOUTS: u64 = 10;
@@ -101,7 +101,8 @@ impl FollowerState {
 
     /// Handles an observer's request to replicate from this server.
     pub(crate) fn on_relay_request(&mut self, cx: &mut ZabContext, peer: u16, epoch: u32, vote: &EpochVote) {
-        if epoch == self.epoch && self.relay.is_offered {
+        let may_be_vote = cx.requested_votes.contains(epoch, peer) && !mutant!(RelaysToLateVoter);
+        if epoch == self.epoch && self.relay.is_offered && !may_be_vote {
             self.observers.start_sync(cx, peer, vote);
         } else if cx.config.relays {
             cx.outbox.send(peer, &PeerMessage::Feeds { epoch, on: false });
