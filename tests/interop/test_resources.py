@@ -320,7 +320,8 @@ def overwrite(client: KazooClient, nodes: int, writes: int) -> None:
 )
 def test_snapshots_and_a_stalled_backup_fail_no_write(memory_limit, ensemble, limit_mib, nodes, role):
     for server in ensemble.servers:
-        server.settings |= {**with_admin_port(), "snapCount": nodes}
+        # The download stalls for as long as the writes take.
+        server.settings |= {**with_admin_port(), "snapCount": nodes, "admin.idleTimeout": 300_000}
         server.prefix = memory_limit(limit_mib)
         server.spawn()
     for server in ensemble.servers:
