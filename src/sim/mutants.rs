@@ -108,6 +108,8 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("BusyLeaderIgnoresDisk", "keeps leading with a stalled disk while a background thread has the tree"),
     ("BusyLeaderLeavesLogIdle", "does not log the batches that it sent ahead while a background thread has the tree"),
     ("RelaysToLateVoter", "a candidate that has lost answers a late vote as a relay, and is taken for the leader"),
+    ("StandaloneLosesResponses", "a standalone server whose epoch renewal times out leaves a pending sync unanswered"),
+    ("LocalIdsIgnoreHalfOfRun", "two runs of a server issue the same local session ids if 16 bits of their run ids are equal"),
     ("PreloadsUncommitted", "a start applies the uncommitted batches that recovery scans"),
     ("OnlyWholeMessagesCount", "a peer whose large message is still arriving counts as silent"),
     ("HeartbeatsWaitForData", "heartbeats queue behind bulk data"),

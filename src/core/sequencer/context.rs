@@ -114,8 +114,9 @@ impl SequencerContext {
         self.in_flight.forwarded.bytes() < self.config.waiting.forwarded_bytes_max || mutant!(ForwardsWithoutEnd)
     }
 
-    /// False for a standalone server.
-    pub(super) fn may_be_deposed(&self) -> bool {
+    /// Returns whether requests are kept until their outcome is known. A standalone server saves that cost, because it loses the
+    /// leadership only if its disk stalls while it renews the epoch.
+    pub(super) fn tracks_requests(&self) -> bool {
         self.config.members.configured.is_some()
     }
 

@@ -48,6 +48,10 @@ impl SequencerContext {
         self.parked.keep_only(me);
         self.in_flight.on_leader_lost(self.zab.take_leader_failure());
         self.gate.on_leader_lost(now_ms);
+        // A standalone server does not track its requests, so it cannot resubmit those that the leader had yet to answer.
+        if !self.tracks_requests() && !self.leaving && !mutant!(StandaloneLosesResponses) {
+            self.abandon_in_flight();
+        }
         if mutant!(ForgetsRequestsUnderWay) {
             self.in_flight.undecided.clear();
         }

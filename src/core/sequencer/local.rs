@@ -69,11 +69,14 @@ impl LocalSessions {
         self.deadlines.all()
     }
 
+    /// Returns a new id. `is_taken` misses a session of an earlier run whose upgrade is not applied here yet, so all bits of the random
+    /// `boot` keep the runs apart: the lower half precedes the counter, and the upper half decides where that starts.
     fn next_id(&mut self, server: u16, boot: u32, is_taken: impl Fn(i64) -> bool) -> i64 {
         let run = i64::from(server & 0x7f) << 56 | LOCAL_SESSION_TAG | i64::from(boot & 0xffff) << 32;
+        let first = if mutant!(LocalIdsIgnoreHalfOfRun) { 0 } else { boot & !0xffff };
         loop {
             self.ids_issued = self.ids_issued.wrapping_add(1);
-            let id = run | i64::from(self.ids_issued);
+            let id = run | i64::from(first.wrapping_add(self.ids_issued));
             if !is_taken(id) && !self.by_id.contains_key(&id) {
                 return id;
             }

@@ -85,7 +85,7 @@ impl Leader {
             return self.submit(ctx, origin, submit, lookups, now);
         }
         let submit = &local.with_details(&ctx.config.local, origin, submit);
-        if ctx.may_be_deposed() {
+        if ctx.tracks_requests() {
             let ids = if submit.ids.is_none() { ctx.clients.identities(submit.session, origin) } else { None };
             ctx.in_flight.forwarded.sent(origin.shard, origin.conn, origin.sequence, submit.record(), ids);
         }

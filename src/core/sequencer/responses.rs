@@ -40,7 +40,7 @@ impl Leader {
             let Origin { conn, sequence, server, shard, .. } = origin;
             if server == ctx.server() {
                 let response = ShardResponse { shard, conn, sequence, after, what };
-                if ctx.may_be_deposed() && !mutant!(AnswersUncommitted) {
+                if ctx.tracks_requests() && !mutant!(AnswersUncommitted) {
                     ctx.in_flight.tentative.push_back(response);
                 } else {
                     ctx.in_flight.forwarded.done(shard, conn, sequence);
