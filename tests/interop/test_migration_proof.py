@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import shutil
 import socket
 import struct
 import threading
@@ -152,6 +153,8 @@ def test_any_one_change_at_any_moment_is_a_failure(make_server, old, source, tmp
         check(Proxy(side, moment, lambda change=CHANGES[name], client=client, path=path: change(client, path)), 1)
         end(target)
         new.kill()
+        # The preallocated logs of 200 rounds would fill a disk.
+        shutil.rmtree(new.data_dir)
 
 
 def test_quota_usage_and_nodes_under_system_paths_are_copied(make_server, old, source, tmp_path):
