@@ -49,7 +49,7 @@ impl SequencerContext {
         self.in_flight.on_leader_lost(self.zab.take_leader_failure());
         self.gate.on_leader_lost(now_ms);
         // A standalone server does not track its requests, so it cannot resubmit those that the leader had yet to answer.
-        if !self.tracks_requests() && !self.leaving && !mutant!(StandaloneLosesResponses) {
+        if self.zab.is_alone() && !self.tracks_requests() && !self.leaving && !mutant!(StandaloneLosesResponses) {
             self.abandon_in_flight();
         }
         if mutant!(ForgetsRequestsUnderWay) {
