@@ -96,7 +96,7 @@ impl SequencerContext {
         self.validation.is_some() || !self.proposals.is_replicated()
     }
 
-    /// Returns whether every proposal is logged and committed, and no reconfiguration is under way.
+    /// Returns whether every proposal is logged and committed, and no reconfiguration is in progress.
     pub(super) fn is_drained(&self, leader: Option<&Leader>) -> bool {
         leader.is_none_or(|leader| leader.reconfig.is_none())
             && !self.holds_proposals()
