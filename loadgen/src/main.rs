@@ -317,7 +317,8 @@ fn fill(options: &args::FillOptions, interrupted: &AtomicBool) -> Result<Report,
         "fill on {}: {} nodes of {shape}, {} connections x {} outstanding",
         options.target.servers[0], options.nodes, options.connections, options.outstanding
     );
-    Ok(Report::new("fill", title, header, &measured, MemoryUnit::Nodes(options.nodes)))
+    let report = Report::new("fill", title, header, &measured, MemoryUnit::Nodes(options.nodes));
+    Ok(Report { under_way: options.connections.saturating_mul(options.outstanding), ..report })
 }
 
 fn clean(target: &args::TargetArgs) -> Result<Report, PlanError> {

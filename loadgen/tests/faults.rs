@@ -525,6 +525,7 @@ fn create_idle_fill_and_clean_work_and_leftover_nodes_need_force() {
     let own = std::process::id().to_string();
     let filled = json(&format!("fill -n 2500 -c 2 -o 50 --server-pid {own}"));
     assert_eq!(filled["ops"], 2500);
+    assert_eq!(filled["under_way"], 100);
     assert!(filled["bytes_per_node"].is_number() && filled["server_cpu_us_per_op"].as_f64().unwrap() > 0.0);
     let refused = run(address, &["read"]);
     assert_eq!(refused.status.code(), Some(2));

@@ -12,6 +12,20 @@ NEW = {"tickTime": 1000, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "z
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-Xshare:auto"]
 
 
+def export_tree(nodes, to):
+    """Writes a ZooKeeper data directory with this many nodes. Creating them in ZooKeeper would take minutes."""
+    server = servers.Server(settings=NEW).start()
+    to.mkdir()
+    try:
+        if nodes:
+            fill = ["fill", "--server", server.hosts, "-n", str(nodes), "-s", "100"]
+            subprocess.run([servers.BINARY.with_name("falconer-loadgen"), *fill], check=True, timeout=300)
+        server.terminate()
+        subprocess.run([servers.BINARY, "export", "--from", server.data_dir, "--to", to], check=True, timeout=300)
+    finally:
+        server.remove()
+
+
 class Shadow(servers.Server):
     """One of the new servers, which begins with following the old ensemble."""
 

@@ -4,6 +4,7 @@ ensemble with a million nodes.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -17,7 +18,7 @@ import wire
 from kazoo.exceptions import KazooException
 from pages import same_text, shown_below
 from sessions import end, kazoo_client
-from takeover import Takeover
+from takeover import OLD, Takeover, export_tree
 
 pytestmark = pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
 TAKEOVERS = int(os.environ.get("TAKEOVERS", "1"))
@@ -171,12 +172,14 @@ def test_a_switch_while_clients_work():
 @pytest.mark.may_skip("runs in .ci/long takeovers")
 @pytest.mark.skipif(TAKEOVERS < 20, reason="takes minutes and gigabytes: TAKEOVERS=20")
 @pytest.mark.time_limit(400)
-def test_a_million_nodes_are_followed_while_they_are_written():
-    takeover = Takeover()
+def test_a_million_nodes_are_followed_while_they_are_written(tmp_path):
+    export_tree(1_000_000, tmp_path / "tree")
+    takeover = Takeover(old={**OLD, "initLimit": 60})
     loadgen, old = servers.BINARY.with_name("falconer-loadgen"), ["--server", takeover.old.hosts]
     try:
+        for server in takeover.old.servers:
+            shutil.copytree(tmp_path / "tree", server.data_dir, dirs_exist_ok=True)
         takeover.old.start()
-        subprocess.run([loadgen, "fill", *old, "-n", "1000000", "-s", "100"], check=True, timeout=200)
         write = [loadgen, "write", *old, "--root", "/writes", "-c", "20", "-o", "1", "--rate", "2000", "-d", "100"]
         with subprocess.Popen(write, stdout=subprocess.DEVNULL) as writes:
             time.sleep(1)
@@ -185,6 +188,8 @@ def test_a_million_nodes_are_followed_while_they_are_written():
             takeover.wait_until_ready(within_s=90)
             took_s = time.monotonic() - begin
             writes.terminate()
+        for server in takeover.new.servers:
+            assert int(re.search(r"Node count: (\d+)", servers.four_letters(server.port, b"srvr"))[1]) > 1_000_000
         print(f"three new servers have a million nodes after {took_s:.1f} s")
         timing.check(took_s <= 30, f"catching up took {took_s:.1f} s")
     finally:

@@ -21,7 +21,7 @@ import servers
 import timing
 import wire
 from sessions import end, kazoo_client
-from takeover import NEW, OLD, QUICK_JVM, Takeover
+from takeover import NEW, OLD, QUICK_JVM, Takeover, export_tree
 from test_scrub import VALUE, create_victim, flip, read, wait_for_repair
 
 pytestmark = pytest.mark.skipif(servers.ORACLE or not servers.CLASSPATH, reason="needs a ZooKeeper beside Falconer: ZOOKEEPER_CLASSPATH")
@@ -287,20 +287,6 @@ def test_a_former_shadow_repairs_itself():
         flip(server)
         wait_for_repair(server)
         assert read(server) == VALUE
-
-
-def export_tree(nodes, to):
-    """Writes a ZooKeeper data directory with this many nodes. Creating them in ZooKeeper would take minutes."""
-    server = servers.Server(settings=NEW).start()
-    to.mkdir()
-    try:
-        if nodes:
-            fill = ["fill", "--server", server.hosts, "-n", str(nodes), "-s", "100"]
-            subprocess.run([servers.BINARY.with_name("falconer-loadgen"), *fill], check=True, timeout=300)
-        server.terminate()
-        subprocess.run([servers.BINARY, "export", "--from", server.data_dir, "--to", to], check=True, timeout=300)
-    finally:
-        server.remove()
 
 
 def pause_with(nodes, exported, stop_command):
