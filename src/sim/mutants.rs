@@ -117,6 +117,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("IgnoresRoundTrips", "timeouts do not adapt to round trips"),
     ("CampaignsNeverBackOff", "a candidate waits a fixed time for votes"),
     ("SlowDisksDeposeLeader", "a leader steps down although the other disks are as slow as its own"),
+    ("FastCommitDeposesLeader", "a leader steps down after one fast commit by followers whose disks are as slow as its own"),
     ("BusyServerFallsSilent", "no heartbeats are sent while a background thread has the tree"),
     ("ExpiryWaitsForCatchUp", "sessions do not expire while their former server catches up"),
     ("NewVersionTooEarly", "a leader uses a version that not all servers support"),

@@ -12,6 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 const DELAY_FACTOR: u64 = 3;
 /// A write may wait for a durability mark and a segment header, and a promise for an earlier superblock write.
 const WRITES_IN_A_ROW: u64 = 4;
+/// How many times faster the followers' disks must be than the leader's to justify an election. Equal disks can differ by this much,
+/// because a commit is measured only when the followers are first.
+const FASTER_DISK_FACTOR: u64 = 2;
 /// A measurement loses half its weight in this many configured election timeouts.
 const HALF_LIFE_TIMEOUTS: u64 = 16;
 /// Number of unanswered pre-votes whose send time is kept.
@@ -217,9 +220,10 @@ impl Timeouts {
     /// limit grows with the time that they take. `is_committed`: they already have that write.
     pub(super) fn disk_stall_ms(&self, is_committed: bool, now_ms: u64) -> u64 {
         let limit_ms = self.sync_limit_ms.max(self.disk_stall_ms);
+        let factor = if mutant!(FastCommitDeposesLeader) { 1 } else { FASTER_DISK_FACTOR };
         match is_committed {
             _ if mutant!(SlowDisksDeposeLeader) => self.disk_stall_ms,
-            true => (WRITES_IN_A_ROW * self.commit.get(now_ms, self.half_life_ms)).clamp(self.disk_stall_ms, limit_ms),
+            true => (factor * WRITES_IN_A_ROW * self.commit.get(now_ms, self.half_life_ms)).clamp(self.disk_stall_ms, limit_ms),
             false => limit_ms,
         }
     }
