@@ -17,8 +17,9 @@ pub(super) struct SlowProgress {
     next_check_ms: u64,
     committed: Zxid,
     committed_ms: u64,
-    /// Number of epochs that have committed anything, except those in which a fast disk took over from a slow one.
+    /// Number of epochs that have committed anything, except renewals and those in which a fast disk took over from a slow one.
     epochs: usize,
+    leader: Option<u16>,
     has_slow_leader: bool,
 }
 
@@ -97,13 +98,17 @@ impl World {
         if !self.plan.has_sustained_slowness() || now_ms < self.slow_progress.next_check_ms {
             return;
         }
-        let has_slow_leader = self.fault_target(0).is_none_or(|leader| self.slowness(leader) > 1);
+        let leader = self.fault_target(0);
+        let has_slow_leader = leader.is_none_or(|leader| self.slowness(leader) > 1);
         let progress = &mut self.slow_progress;
         progress.next_check_ms = now_ms + CHECK_EVERY_MS;
         if committed > progress.committed {
             if committed.epoch() > progress.committed.epoch() {
                 let is_faster = std::mem::replace(&mut progress.has_slow_leader, has_slow_leader) && !has_slow_leader;
-                progress.epochs += usize::from(!is_faster);
+                // A leader renews its epoch to move past one that a defeated candidate has promised.
+                let is_same = std::mem::replace(&mut progress.leader, leader) == leader && leader.is_some();
+                let is_renewal = is_same && committed.epoch() > progress.committed.epoch() + 1;
+                progress.epochs += usize::from(!is_faster && !is_renewal);
             }
             (progress.committed, progress.committed_ms) = (committed, now_ms);
         }
