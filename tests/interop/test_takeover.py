@@ -154,7 +154,9 @@ def test_a_switch_while_clients_work():
             load.waits_s.clear()
             code, out, complaints = takeover.command("switch", "--stop", takeover.kill_command())
             assert code == 0, out + complaints + "".join(server.log()[-2000:] for server in takeover.new.servers)
-            assert same_text(out) == shown("switch")
+            # The switch waits only for a majority, so one new server may miss the barrier and join later.
+            assert len(set(re.findall(r" s  new server (\d+) ", out))) <= 1, out
+            assert [line for line in same_text(out) if not line.startswith("N s new server N")] == shown("switch")
             takeover.new.leader()
             time.sleep(1)
             load.end()
