@@ -5,6 +5,7 @@ Refuses to touch a process that it has not started.
 """
 
 import collections
+import contextlib
 import itertools
 import os
 import random
@@ -173,6 +174,14 @@ class Server:
         self.child.send_signal(signal.SIGTERM)
         code = self.wait()
         return code, time.monotonic() - begin
+
+    def threads(self, file):
+        """Returns the fields of /proc/PID/task/TID/`file`, by thread name. Threads that exit meanwhile are left out."""
+        found = {}
+        for task in Path(f"/proc/{self.pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                found[(task / "comm").read_text().strip()] = (task / file).read_text().split()
+        return found
 
     def resident_mib(self):
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():

@@ -62,8 +62,7 @@ class FakeMachine:
     def affinities(self, server):
         """Returns the CPUs that each thread of the server has requested, by the thread's name."""
         requested = {line.split()[0]: set(map(int, line.split()[1:])) for line in self.log.read_text().splitlines()}
-        tasks = pathlib.Path(f"/proc/{server.pid}/task").iterdir()
-        return {(task / "comm").read_text().strip(): requested[task.name] for task in tasks if task.name in requested}
+        return {name: requested[tid] for name, (tid, *_) in server.threads("stat").items() if tid in requested}
 
 
 @pytest.mark.parametrize(
@@ -104,10 +103,8 @@ def test_the_tree_is_allocated_on_the_node_of_the_pipeline(make_server, tmp_path
     machine = FakeMachine(tmp_path, library, 16, 8, 8, 8)
     server = make_server(BASE, flags=["--shards", "0"], prefix=machine.prefix).start()
     assert "the tree is on NUMA node 0" in server.log()
-    policies = {}
-    for task in pathlib.Path(f"/proc/{server.pid}/task").iterdir():
-        policies[(task / "comm").read_text().strip()] = (task / "numa_maps").read_text().split()[1]
-    assert [policies[name] for name in ("pipeline", "apply", "prefault", "shard-15")] == ["prefer:0"] * 3 + ["default"]
+    maps = server.threads("numa_maps")
+    assert [maps[name][1] for name in ("pipeline", "apply", "prefault", "shard-15")] == ["prefer:0"] * 3 + ["default"]
 
 
 def test_impossible_settings_are_reported(tmp_path, library):

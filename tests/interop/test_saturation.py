@@ -2,7 +2,6 @@
 
 import json
 import os
-import pathlib
 import re
 import subprocess
 import time
@@ -31,10 +30,6 @@ def running(*command):
             process.kill()
 
 
-def tasks(server):
-    return {(task / "comm").read_text().strip(): task for task in pathlib.Path(f"/proc/{server.pid}/task").iterdir()}
-
-
 def loads(server):
     return {thread["name"]: thread for thread in json.loads(servers.four_letters(server.port, b"wtop", 30))["threads"]}
 
@@ -48,7 +43,7 @@ def shard_of(server, session):
     """Returns the shard whose CPU time grows most while only this session sends requests."""
 
     def run_ns():
-        return {name: int((task / "schedstat").read_text().split()[0]) for name, task in tasks(server).items() if "shard" in name}
+        return {name: int(fields[0]) for name, fields in server.threads("schedstat").items() if "shard" in name}
 
     before = run_ns()
     for _ in range(1000):
@@ -74,7 +69,7 @@ def test_new_connections_avoid_a_busy_shard(make_server):
 def test_a_saturated_thread_is_named(make_server, thread, workload):
     """The thread gets a small share of one CPU, so that a light load saturates it on any machine."""
     server = make_server(SETTINGS, flags=["--shards", "1"]).start()
-    cpu, task = max(os.sched_getaffinity(0)), int(tasks(server)[thread].name)
+    cpu, task = max(os.sched_getaffinity(0)), int(server.threads("stat")[thread][0])
     os.sched_setaffinity(task, {cpu})
     os.setpriority(os.PRIO_PROCESS, task, 19)
     with running("taskset", "-c", cpu, "bash", "-c", "while ((SECONDS < 60)); do :; done"):

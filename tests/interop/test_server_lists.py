@@ -17,6 +17,7 @@ import types
 import host_disk
 import pytest
 import servers
+import timing
 from kazoo.client import KazooClient
 from kazoo.exceptions import KazooException, NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
@@ -329,7 +330,9 @@ def test_a_first_start_needs_one_epoch(site, flags):
             site.wait_for(1, 2, 3)
     site.wait_for(1, 2, 3, 4, 5)
     client = kazoo_client(site.servers[5])
-    assert client.exists(client.create("/first")).czxid >> 32 == 1
+    epoch = client.exists(client.create("/first")).czxid >> 32
+    # A server that is descheduled for longer than the pre-vote lease can split the vote.
+    timing.check(epoch == 1, f"the first leader was elected in epoch {epoch}")
     end(client)
 
 

@@ -1,7 +1,6 @@
 """Servers with the apply stage, polling and the batching windows behave like any other."""
 
 import os
-import pathlib
 import subprocess
 import time
 
@@ -53,8 +52,7 @@ def assert_written(client, parent, count):
 
 
 def run_ns(server, thread):
-    tasks = pathlib.Path(f"/proc/{server.pid}/task").iterdir()
-    return next(int((task / "schedstat").read_text().split()[0]) for task in tasks if (task / "comm").read_text().strip() == thread)
+    return int(server.threads("schedstat")[thread][0])
 
 
 def test_racing_writes_are_validated_against_the_current_tree(make_server):
