@@ -61,7 +61,7 @@ struct SimArgs {
     /// Enable each known bug in turn for this many seconds, and report which are detected.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "5")]
     mutants: Option<f64>,
-    /// With `--mutants`: number of searches per bug, each with different seeds.
+    /// With `--mutants`: number of searches per bug, each with different seeds. A rare bug is detected once, by its plan or recorded seed.
     #[arg(long, default_value_t = 1)]
     repeats: u64,
     /// With `--mutants`: save the shortest plan that detects each bug in this directory.

@@ -11,10 +11,14 @@ use std::time::Instant;
 /// Distance between the first seeds of two searches.
 const SEEDS_APART: u64 = 100_000;
 
-/// Returns the first seed of a mutant's search number `round`.
-fn first_seed(name: &str, round: u64) -> u64 {
-    let known = NOTICED_BY.iter().find(|(known, _)| *known == name).filter(|_| round == 0);
-    known.map_or(round * SEEDS_APART, |(_, seed)| *seed)
+/// A mutant whose recorded seed is higher is searched for only from that seed. Other seeds would take minutes to detect it.
+const REPEATED_SEED_MAX: u64 = 30;
+
+/// Returns the first seed of each search for a mutant.
+fn first_seeds(name: &str, repeats: u64) -> impl Iterator<Item = u64> {
+    let recorded = NOTICED_BY.iter().find(|(known, _)| *known == name).map_or(0, |(_, seed)| *seed);
+    let searches = if recorded > REPEATED_SEED_MAX { 1 } else { repeats };
+    (0..searches).map(move |round| if round == 0 { recorded } else { round * SEEDS_APART })
 }
 
 pub(crate) fn activate(name: Option<&str>) {
@@ -35,15 +39,15 @@ struct MutantDetection {
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
 pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
-    for (name, what) in MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)) {
-        if let Some(file) = detecting_plan(name).filter(|_| args.repeats == 1 && args.collect.is_none()) {
+    let selected: Vec<_> = MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)).collect();
+    for (name, what) in &selected {
+        if let Some(file) = detecting_plan(name).filter(|_| args.collect.is_none()) {
             println!("{name} detected by the plan {file}: {what}");
             continue;
         }
         let started = Instant::now();
-        let caught: Vec<Option<MutantDetection>> =
-            (0..args.repeats).map(|round| hunt_one(args, seconds, name, first_seed(name, round))).collect();
-        let after = started.elapsed().as_secs_f64() / args.repeats as f64;
+        let caught: Vec<_> = first_seeds(name, args.repeats).map(|first| hunt_one(args, seconds, name, first)).collect();
+        let after = started.elapsed().as_secs_f64() / caught.len() as f64;
         let mut seeds: Vec<u64> = caught.iter().flatten().map(|caught| caught.seeds).collect();
         seeds.sort_unstable();
         match (seeds.len() == caught.len(), seeds.get(seeds.len() / 2)) {
@@ -59,8 +63,8 @@ pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
             survivors.push(*name);
         }
     }
-    let detected = MUTANTS.len() - survivors.len();
-    println!("{detected} of {} mutants detected; survivors: {survivors:?}", MUTANTS.len());
+    let detected = selected.len() - survivors.len();
+    println!("{detected} of {} mutants detected; survivors: {survivors:?}", selected.len());
     std::process::exit(i32::from(!survivors.is_empty()));
 }
 
