@@ -79,18 +79,19 @@ impl LoadProgress {
         (state.done_bytes, state.done_after) = (bytes, self.started.elapsed());
     }
 
-    fn is_loading(&self) -> bool {
+    pub(crate) fn is_loading(&self) -> bool {
         self.loading.load(Ordering::Relaxed) > 0
     }
 
-    /// Returns the progress, or `None` once loading has finished.
-    pub(crate) fn loading(&self) -> Option<Loading> {
-        self.is_loading().then(|| *self.state()).map(|state| Loading { done_bytes: state.done_bytes, total_bytes: state.total_bytes })
+    /// Returns the progress and its description at one instant, or `None` once loading has finished.
+    pub(crate) fn report(&self) -> Option<(Loading, String)> {
+        let state = self.is_loading().then(|| *self.state())?;
+        Some((Loading { done_bytes: state.done_bytes, total_bytes: state.total_bytes }, state.describe(self.started.elapsed())))
     }
 
     /// Returns the bytes, the phase and the remaining time as text, or `None` once loading has finished.
     pub(crate) fn describe(&self) -> Option<String> {
-        self.is_loading().then(|| self.state().describe(self.started.elapsed()))
+        self.report().map(|(_, description)| description)
     }
 
     /// Records that one more core has its view of the tree.

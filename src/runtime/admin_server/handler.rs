@@ -242,23 +242,24 @@ impl AdminHandler {
         let mut latency = Latency::default();
         reports.iter().for_each(|report| latency.merge(report.stats.answers.latency()));
         let (now, totals) = (self.server.now(), totals(reports, &pipeline));
-        let reads_only = self.reads_without_leader && !self.server.is_serving() && self.server.progress.loading().is_none();
+        let (loading, progress) = self.server.progress.report().unzip();
+        let reads_only = self.reads_without_leader && !self.server.is_serving() && loading.is_none();
         let mode = match &pipeline.replication {
             _ if reads_only => ServerMode::ReadOnly,
             Some(replication) => replication.mode,
             None => ServerMode::Standalone,
         };
         // The status and the readiness check give the progress of a start as the reason why the server is not ready.
-        let progress = self.server.progress.describe().filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
-        let loading = progress.map(|obstacle| crate::admin::ReplicationStats { obstacle, ..Default::default() });
+        let progress = progress.filter(|_| word == *b"srvr" || word == crate::admin::fourletter::STATUS);
+        let starting = progress.map(|obstacle| crate::admin::ReplicationStats { obstacle, ..Default::default() });
         let data_dir_bytes = directory_bytes(&self.data_dir);
         let log_dir_bytes = if self.log_dir == self.data_dir { data_dir_bytes } else { directory_bytes(&self.log_dir) };
         ServerStats {
             serving: self.server.is_ready() || reads_only,
-            loading: self.server.progress.loading(),
+            loading,
             loaded_in_ms: self.server.progress.took_ms(),
             mode,
-            replication: pipeline.replication.clone().or(loading),
+            replication: pipeline.replication.clone().or(starting),
             certificate: self.certificate(),
             audit_lost: self.server.audit.as_ref().map(AuditLog::lost),
             feed: self.server.feed.stats(),
@@ -395,7 +396,7 @@ impl AdminHandler {
 
     /// Sends a request to each core and returns the responses that arrive in time.
     fn query_cores<T>(&self, cores: &[CoreHandle], wait: Duration, message: impl Fn(mpsc::Sender<T>) -> CoreMessage) -> Vec<T> {
-        if self.server.progress.loading().is_some() {
+        if self.server.progress.is_loading() {
             // The event loops are not running yet.
             return Vec::new();
         }
