@@ -20,6 +20,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +28,8 @@ use std::time::{Duration, Instant};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const SERVING: &str = "serving clients on ";
+/// Below the ephemeral range, from which the kernel could give a port to another socket before the server binds it.
+const PEER_PORTS: Range<u16> = 10_000..20_000;
 
 /// Server settings by dotted key.
 pub type Settings = BTreeMap<String, toml::Value>;
@@ -235,12 +238,19 @@ pub(crate) fn bench_load(
 
 /// Returns the configuration of an ensemble on free loopback ports. It allows `mntr`, which tells the servers' figures apart.
 fn ensemble_config(count: u32) -> std::io::Result<String> {
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
+    let mut ports = free_peer_ports();
     let mut text = "[admin]\nport = 0\nfour_letter_words = \"srvr,mntr\"\n".to_string();
-    for (listener, id) in listeners.iter().zip(1..) {
-        text += &format!("[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {}\n", listener.local_addr()?.port());
+    for id in 1..=count {
+        let port = ports.next().ok_or_else(|| std::io::Error::other(format!("no free loopback port in {PEER_PORTS:?}")))?;
+        text += &format!("[[ensemble.servers]]\nid = {id}\nhost = \"127.0.0.1\"\npeer_port = {port}\n");
     }
     Ok(text)
+}
+
+/// Returns the peer ports that are not in use. Generators that run at the same time start at different ones.
+fn free_peer_ports() -> impl Iterator<Item = u16> {
+    let first = std::process::id() as usize * 101 % PEER_PORTS.len();
+    PEER_PORTS.cycle().skip(first).take(PEER_PORTS.len()).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
 }
 
 /// Finds the client address in a server's output.
@@ -282,6 +292,16 @@ mod tests {
         let settings: [(&str, toml::Value); 3] = [("threads.shards", 2.into()), ("threads.pinning", "none".into()), ("data.x", 5.into())];
         let text = profile_text(&settings.into_iter().map(|(key, value)| (key.into(), value)).collect());
         assert_eq!(text, "\n[data]\nx = 5\n\n[threads]\npinning = \"none\"\nshards = 2\n");
+    }
+
+    #[test]
+    fn an_ensemble_gets_distinct_ports_below_the_ephemeral_range() {
+        let taken = free_peer_ports().find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
+        let config = ensemble_config(5).unwrap();
+        let ports = config.lines().filter_map(|line| line.strip_prefix("peer_port = ")?.parse().ok());
+        let ports: std::collections::BTreeSet<u16> = ports.collect();
+        assert!(ports.len() == 5 && ports.iter().all(|port| *port < 32_768), "{config}");
+        assert!(!ports.contains(&taken.local_addr().unwrap().port()), "{config}");
     }
 
     #[test]
