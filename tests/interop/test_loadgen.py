@@ -7,6 +7,7 @@ import tomllib
 
 import pytest
 import servers
+import timing
 
 pytestmark = pytest.mark.falconer_only("the load generator starts Falconer or uses its extensions")
 
@@ -80,7 +81,7 @@ def test_the_busy_shard_is_found_without_access_to_the_process(make_server, tmp_
     result = report(server, "read", "-c", 1, "-o", 200, "-k", 100, "-w", 0, "-d", 1, "-t", 1, "--html", tmp_path / "report.html")
     busiest, *others = sorted(result["server_utilization"], key=lambda thread: -thread["busy_percent"])
     assert busiest["name"].startswith("shard-") and len(others) >= 3
-    assert busiest["busy_percent"] > 3 * max(thread["busy_percent"] for thread in others)
+    timing.check(busiest["busy_percent"] > 3 * others[0]["busy_percent"], f"{busiest} does not stand out from {others[0]}")
     assert f"<td>{busiest['name']}" in (tmp_path / "report.html").read_text()
     threads = json.loads(servers.four_letters(server.port, b"wtop"))["threads"]
     assert {thread["name"] for thread in threads} == {thread["name"] for thread in result["server_utilization"]}
