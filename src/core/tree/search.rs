@@ -24,9 +24,10 @@ impl TreeView {
         let (mut paths, mut total, mut next) = (BTreeSet::new(), 0, Some(0));
         while let Some(at) = next {
             let (nodes, beyond) = self.part(at);
-            for path in nodes.filter(|node| wanted.is_match(node.name())).map(|node| node.path()) {
-                let ancestors = std::iter::successors(super::path::parent(&path), |at| super::path::parent(at));
-                let is_seen = || ancestors.take_while(|at| at.len() + 1 >= above.len()).all(|at| self.find(at).is_some_and(&may_list));
+            for node in nodes.filter(|node| wanted.is_match(node.name())) {
+                let path = node.path();
+                let ancestors = std::iter::successors(Some(node.parent()), |node| Some(node.parent()));
+                let is_seen = || ancestors.take(1 + path[above.len()..].matches('/').count()).all(&may_list);
                 if path.len() > above.len() && path.starts_with(&above) && is_seen() {
                     total += 1;
                     paths.insert(path);
@@ -82,6 +83,9 @@ mod tests {
         };
         assert_eq!(search("/", "lock-", 2), ("/a/Lock-1 /a/lock-2".into(), 3));
         assert_eq!(search("/a", "LOCK", 9), ("/a/Lock-1 /a/lock-2 /a/lock-2/locked".into(), 3));
+        assert_eq!(state.search("/a/lock-2", "lock", 9, |parent| parent.name() == "lock-2").total, 1, "ACLs above the path do not apply");
+        assert_eq!(state.search("/a", "locked", 9, |parent| parent.name() != "a").total, 0);
+        assert_eq!(state.search("/", "locked", 9, |parent| !parent.name().is_empty()).total, 0);
         assert_eq!(search("/", ".*", 9), (String::new(), 0));
         assert_eq!(["/a", "/b", "/lock-"].map(|path| state.find(path).unwrap().bytes_below()), [1 + 2 + 3, 5, 0]);
     }
