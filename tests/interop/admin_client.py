@@ -26,9 +26,9 @@ def read_body(response):
     return response.read()
 
 
-def request(server, method, path, headers=None, body=None, *, port=None, source="127.0.0.1"):
+def request(server, method, path, headers=None, body=None, *, port=None, source="127.0.0.1", timeout_s=20):
     port = port or server.settings["admin.serverPort"]
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20, source_address=(source, 0))
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s, source_address=(source, 0))
     try:
         connection.request(method, path, body, headers or {})
         response = connection.getresponse()

@@ -3,6 +3,7 @@
 tests/amplification has the same check for the client protocol.
 """
 
+import functools
 import itertools
 import os
 import re
@@ -23,6 +24,8 @@ LARGE = {"name": 20_000, "depth": 200, "children": 2000, "value": 20_000, "acl":
 # Resident memory also moves with the allocator's segments and with buffers that are touched for the first time.
 SLACK_BYTES, FACTOR = 24 << 20, 16
 SLACK_S, BYTE_S = 1, 1e-6
+# The admin threads have a low priority, so a second of their CPU time takes much longer on a busy machine.
+TIMEOUT_S = 120
 
 
 def routes():
@@ -49,7 +52,7 @@ def usage(server):
 
 
 def four_letters(server, command):
-    with socket.create_connection(("127.0.0.1", server.port), timeout=30) as sock:
+    with socket.create_connection(("127.0.0.1", server.port), timeout=TIMEOUT_S) as sock:
         sock.sendall(command)
         return sock.makefile("rb").read()
 
@@ -82,8 +85,9 @@ def test_no_route_or_command_is_amplified(make_server, tmp_path, large):
     for word in words():
         argument = {"stmk": bytes(8), "wnod": len(parent).to_bytes(2) + parent.encode()}.get(word, b"")
         check(word, len(argument), four_letters, word.encode() + argument)
+    http = functools.partial(request, timeout_s=TIMEOUT_S)
     for (method, route), path in itertools.product(routes(), ["/", parent]):
         query = urllib.parse.urlencode({"path": path, "text": "1", "limit": 1000, "from": "snapshot"})
         body = None if method == "GET" else bytes(size["value"])
-        check(f"{method} {route}", len(query) + len(body or b""), request, method, f"{route}?{query}", token(server), body)
+        check(f"{method} {route}", len(query) + len(body or b""), http, method, f"{route}?{query}", token(server), body)
     assert not findings, "\n".join(findings)

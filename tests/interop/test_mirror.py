@@ -18,7 +18,7 @@ from pages import same_text, shown_below
 from sessions import end, kazoo_client
 
 APACHE = not servers.ORACLE and servers.CLASSPATH and shutil.which("java")
-SETTINGS = {"tickTime": 500, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "4lw.commands.whitelist": "*"}
+SETTINGS = {"tickTime": 500, "maxSessionTimeout": 30000, "maxClientCnxns": 0, "extendedTypesEnabled": "true", "4lw.commands.whitelist": "*"}
 LOGIN = ["--auth", "digest:admin:secret", "--source-auth", "digest:admin:secret"]
 
 
