@@ -7,7 +7,7 @@ use falconer::pipeline::sasl::SaslUsers;
 use libfuzzer_sys::fuzz_target;
 
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', "\\n"))
+    format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\"").replace('\n', "\\n").replace('\r', "\\r"))
 }
 
 fn check_line(text: &str, error: &BadJaas) {
