@@ -28,6 +28,9 @@ pub(super) type AclEntryRef<'a> = (i32, &'a str, &'a str);
 const ACLS_PER_PART: usize = 64;
 type AclPart = [Option<InternedAcl>; ACLS_PER_PART];
 
+/// An ACL from a snapshot keeps its id only below this bound, because the tables grow with the highest id.
+const KEPT_IDS_END: u32 = 1 << 24;
+
 #[derive(Clone)]
 struct InternedAcl {
     list: Arc<[Acl]>,
@@ -205,18 +208,23 @@ impl AclTable {
         self.by_content.insert(keyed_hash, id, |id| lists.listed(id).keyed_hash);
     }
 
-    /// Stores an ACL from a snapshot under `id`, without references. Returns false if the id or an equal ACL already exists.
-    pub(super) fn define(&mut self, lists: &mut AclLists, id: AclId, list: Vec<Acl>) -> bool {
+    /// Stores an ACL from a snapshot without references, under `wanted` if possible. Returns its id, or `None` if an equal ACL exists.
+    pub(super) fn define(&mut self, lists: &mut AclLists, wanted: AclId, list: Vec<Acl>) -> Option<AclId> {
         let keyed_hash = content_hash(list.iter().map(entry), self.key) as u32;
-        if self.contains(id) || self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
-            return false;
+        if self.by_content.find(keyed_hash, |id| *lists.get(AclId(id)) == *list).is_some() {
+            return None;
         }
-        self.refs.insert_at(id.0, 0);
-        self.list(lists, id.0, list.into(), keyed_hash);
-        true
+        let id = if wanted.0 < KEPT_IDS_END && !self.contains(wanted) {
+            self.refs.insert_at(wanted.0, 0);
+            wanted.0
+        } else {
+            self.refs.insert(0)
+        };
+        self.list(lists, id, list.into(), keyed_hash);
+        Some(AclId(id))
     }
 
-    pub(super) fn contains(&self, id: AclId) -> bool {
+    fn contains(&self, id: AclId) -> bool {
         self.refs.contains(id.0)
     }
 
@@ -330,8 +338,8 @@ mod tests {
         let mut lists = AclLists::default();
         let mut table = AclTable::new(&mut lists, 0);
         let list = vec![Acl { perms: 1, scheme: "ip".into(), id: "10.0.0.1".into() }];
-        assert!(table.define(&mut lists, AclId(3), list.clone()));
-        assert!(!table.define(&mut lists, AclId(4), list) && !table.define(&mut lists, AclId(3), vec![]));
+        assert_eq!(table.define(&mut lists, AclId(3), list.clone()), Some(AclId(3)));
+        assert_eq!(table.define(&mut lists, AclId(4), list), None);
         assert_eq!(table.intern(&mut lists, [(2, "ip", "10.0.0.1")].into_iter()), AclId(1));
         assert_eq!(table.refs.len(), 3);
     }

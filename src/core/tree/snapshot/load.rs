@@ -5,6 +5,7 @@
 use super::link::UnlinkedNodes;
 use super::siblings::{JobRunner, LoadJob, run_in_order};
 use super::{ACL, END, HEAD, NODE, NULL, SESSION, SETS, VERSION, VERSION_WITH_SETS};
+use crate::id_map::IdMap;
 use crate::tree::block::{NONE, NodeBlock, NodeHeader};
 use crate::tree::heap::HeapHandle;
 use crate::tree::nodes::ROOT;
@@ -83,6 +84,8 @@ pub struct SnapshotLoader {
     /// Later zxids are clamped to this one.
     until: Zxid,
     end: Option<EndRecord>,
+    /// The tree's ACL ids by those in the snapshot.
+    acl_ids: IdMap<u32, AclId>,
     nodes: UnlinkedNodes,
     /// The number of the last node, if it has one and may have children.
     last_parent: Option<u32>,
@@ -97,8 +100,8 @@ impl SnapshotLoader {
     /// Like [`SnapshotLoader::new`], with a hash seed as in [`TreeState::with_seed`].
     pub fn with_seed(with_digest: bool, seed: u64) -> SnapshotLoader {
         let mut state = TreeState::empty(with_digest, seed);
-        let nodes = UnlinkedNodes::new(&mut state);
-        SnapshotLoader { state, offset: 0, error: None, zxid: None, until: Zxid::MAX, end: None, nodes, last_parent: None }
+        let (acl_ids, nodes) = (IdMap::from_iter([(AclId::OPEN.0, AclId::OPEN)]), UnlinkedNodes::new(&mut state));
+        SnapshotLoader { state, offset: 0, error: None, zxid: None, until: Zxid::MAX, end: None, acl_ids, nodes, last_parent: None }
     }
 
     /// Clamps later zxids to `zxid`, for a snapshot from another history.
@@ -159,7 +162,8 @@ impl SnapshotLoader {
             list.push(Acl { perms, scheme: fields.text(scheme_len)?.into(), id: fields.text(id_len)?.into() });
         }
         let TreeState { acls, view, .. } = &mut self.state;
-        if acls.define(&mut view.acls, AclId(id), list) { Ok(()) } else { Err("duplicate ACL") }
+        let defined = acls.define(&mut view.acls, AclId(id), list);
+        if defined.is_some_and(|defined| self.acl_ids.insert(id, defined).is_none()) { Ok(()) } else { Err("duplicate ACL") }
     }
 
     fn node(&mut self, fields: &mut RecordFields<'_>, zxid: Zxid) -> LoadResult<()> {
@@ -177,13 +181,13 @@ impl SnapshotLoader {
         if (slot == ROOT) != name.is_empty() || (slot == ROOT) != (slot == parent) || path::last_slash(name.as_bytes()).is_some() {
             return Err("invalid node name");
         }
-        if !self.state.acls.contains(AclId(acl)) || czxid.max(mzxid).max(pzxid) > zxid {
+        let Some(&acl) = self.acl_ids.get(&acl).filter(|_| czxid.max(mzxid).max(pzxid) <= zxid) else {
             return Err("node refers to an unknown ACL or a zxid after the snapshot");
-        }
-        self.state.acls.add_ref(AclId(acl));
+        };
+        self.state.acls.add_ref(acl);
         let [czxid, mzxid, pzxid] = [czxid, mzxid, pzxid].map(|zxid| zxid.min(self.until));
         let parent = self.nodes.number_of(&mut self.state, parent);
-        let mut stored = NodeHeader { mzxid, mtime_ms, version, ..NodeHeader::of(czxid, ctime_ms, acl, parent) };
+        let mut stored = NodeHeader { mzxid, mtime_ms, version, ..NodeHeader::of(czxid, ctime_ms, acl.0, parent) };
         if slot == ROOT || creates != 0 {
             stored.number = self.nodes.claim_number(&mut self.state, slot)?;
         }
@@ -278,5 +282,43 @@ impl SnapshotLoader {
         }
         self.state.view.root.applied = zxid;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::snapshot::{NodeRecord, encode_acl, encode_end, encode_head};
+
+    /// Loads the system nodes. The ACL of the nth node has the nth id, and n as its permissions.
+    fn load(acl_ids: [u32; 4]) -> LoadResult<TreeState> {
+        let (mut records, zxid) = (Vec::new(), Zxid::ZERO);
+        encode_head(&mut records, zxid);
+        for (slot, ((parent, name), acl)) in (0..).zip([(0, ""), (0, "zookeeper"), (1, "quota"), (1, "config")].into_iter().zip(acl_ids)) {
+            encode_acl(&mut records, AclId(acl), &[Acl { perms: slot as i32, scheme: "world".into(), id: "anyone".into() }]);
+            let (czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, data) =
+                (zxid, zxid, zxid, 0, 0, 0, 0, 0, 0, None);
+            NodeRecord { slot, parent, czxid, mzxid, pzxid, ctime_ms, mtime_ms, owner, version, aversion, creates, acl, name, data }
+                .encode(&mut records);
+        }
+        encode_end(&mut records, 4, 0, None);
+        let mut loader = SnapshotLoader::new(true);
+        loader.push(&records);
+        loader.finish().map_err(|error| error.what)
+    }
+
+    #[test]
+    fn a_high_acl_id_is_replaced_and_each_node_keeps_its_acl() {
+        let state = load([SLOTS_MAX - 1, 1, 900, 1 << 30]).unwrap();
+        let ids = ["/", "/zookeeper", "/zookeeper/quota", path::CONFIG].map(|path| state.find(path).unwrap().acl_id());
+        assert_eq!((ids.map(|id| id.0), ids.map(|id| state.acl(id)[0].perms)), ([1, 2, 900, 3], [0, 1, 2, 3]));
+        assert_eq!(state.scrub(), Ok(()));
+    }
+
+    #[test]
+    fn an_acl_id_is_defined_once() {
+        for ids in [[1, 2, 3, 1], [1 << 30, 2, 3, 1 << 30], [1, 2, 3, AclId::OPEN.0]] {
+            assert_eq!(load(ids).err(), Some("duplicate ACL"), "{ids:?}");
+        }
     }
 }
