@@ -21,12 +21,13 @@ fn first_seeds(name: &str, repeats: u64) -> impl Iterator<Item = u64> {
     (0..searches).map(move |round| if round == 0 { recorded } else { round * SEEDS_APART })
 }
 
+/// Returns the name and description of a mutant. Exits if there is none.
+fn find(name: &str) -> &'static (&'static str, &'static str) {
+    MUTANTS.iter().find(|(known, _)| *known == name).unwrap_or_else(|| fail(&format!("unknown mutant {name}")))
+}
+
 pub(crate) fn activate(name: Option<&str>) {
-    let known = name.map(|name| match MUTANTS.iter().find(|(known, _)| *known == name) {
-        Some((known, _)) => *known,
-        None => fail(&format!("unknown mutant {name}")),
-    });
-    marks::activate(known);
+    marks::activate(name.map(|name| find(name).0));
 }
 
 /// A detection of a mutant.
@@ -39,8 +40,8 @@ struct MutantDetection {
 /// Searches for every mutant and exits, with code 0 if all were detected every time.
 pub(crate) fn hunt(args: &SimArgs, seconds: f64) -> ! {
     let mut survivors = Vec::new();
-    let selected: Vec<_> = MUTANTS.iter().filter(|(name, _)| args.mutant.as_deref().is_none_or(|only| only == *name)).collect();
-    for (name, what) in &selected {
+    let selected = args.mutant.as_deref().map_or(MUTANTS, |name| std::slice::from_ref(find(name)));
+    for (name, what) in selected {
         if let Some(file) = detecting_plan(name).filter(|_| args.collect.is_none()) {
             println!("{name} detected by the plan {file}: {what}");
             continue;
