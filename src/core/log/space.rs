@@ -538,7 +538,8 @@ impl LogSpace {
             if let Some(own) = self.unreferenced_snapshot.take() {
                 self.discard_superseded(own, now_ms);
             }
-            self.sent = None;
+            // A refused local snapshot is not retried after this one, so nothing else would clear the flag.
+            (self.sent, self.snapshot_refused) = (None, false);
             self.on_snapshot_referenced(pointer, 1, now_ms);
         } else if let Some(pointer) = written.snapshot.filter(|new| Some(*new) != before.snapshot) {
             assert_eq!(self.unreferenced_snapshot.take(), Some(pointer));

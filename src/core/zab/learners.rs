@@ -439,9 +439,13 @@ impl Learner {
         !matches!(self.stage, LearnerStage::Snapshot(_)) && self.acked >= Zxid::begin(epoch)
     }
 
-    /// Whether the learner receives live batches directly from this server, counts towards quorums and has disk space.
+    /// Whether the learner receives live batches directly from this server and counts towards quorums.
+    pub(super) fn is_live_member(&self) -> bool {
+        self.counts && matches!(self.stage, LearnerStage::Live)
+    }
+
     pub(super) fn could_lead(&self) -> bool {
-        self.counts && !self.full && matches!(self.stage, LearnerStage::Live)
+        self.is_live_member() && !self.full
     }
 
     /// Sends the batches up to `limit` that fit in the window, or starts reading them from the log.

@@ -266,6 +266,15 @@ fn a_leader_that_is_voted_out_hands_over_and_follows() {
 }
 
 #[test]
+fn a_leader_that_is_voted_out_hands_over_to_full_disks() {
+    let (mut net, old, epoch, others) = led(500);
+    net.zab(others[0]).set_full(true);
+    net.propose_voters(old, Zxid::new(epoch, 1), &others);
+    net.wait(2000);
+    assert_eq!(net.leader().map(|(new, _)| new), Some(others[1]));
+}
+
+#[test]
 fn a_server_that_knows_older_voters_follows_and_elects_the_new_ones() {
     let mut net = ZabTestNet::new(3, 1, |_| ZabStartState::fresh(7));
     net.wait(500);

@@ -56,6 +56,19 @@ fn low_space_is_reported_before_the_disk_is_full() {
 }
 
 #[test]
+fn space_is_not_low_once_a_peers_snapshot_replaces_a_refused_one() {
+    let found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
+    let mut space = LogSpace::new(&found, CONFIG, 1);
+    space.schedule.on_started(0);
+    space.snapshot_refused(0);
+    assert!(space.low());
+    space.install(SnapshotPointer { position: LogPosition { zxid: Zxid(5), chain: 1 }, bytes: 4096, digest: 1 });
+    assert!(matches!(space.start_due_job(Zxid::ZERO, 0), Some(LogJob::WriteSuperblock(_))));
+    assert!(space.job_done(Ok(()), 0).is_ok_and(|changes| changes.installed.is_some()));
+    assert!(!space.low());
+}
+
+#[test]
 fn a_log_without_a_free_slot_prepares_one_in_larger_steps() {
     let found = start(&SimDisk::new(1), &mut LogModel::default()).unwrap();
     let first_step = |free_slots: usize| {

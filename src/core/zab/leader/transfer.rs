@@ -134,10 +134,13 @@ impl LeaderState {
         Some(format!("server {server} has a higher priority, but {hindrance}"))
     }
 
-    /// Steps down if a transfer is in flight and the successors have the whole log.
+    /// Steps down if a transfer is in flight and the successors have the whole log. A removed leader can never propose again, so it does
+    /// not wait until they have disk space.
     #[must_use]
     pub(crate) fn complete_transfer(&self, cx: &ZabContext) -> Option<NextRole> {
-        if !self.is_transferring() || !self.others_can_lead(cx, cx.log.appended().zxid) {
+        let last = cx.log.appended().zxid;
+        let has_log = |server| self.learners.get(server).is_some_and(|learner| learner.is_live_member() && learner.acked >= last);
+        if !self.is_transferring() || !(self.others_can_lead(cx, last) || !cx.is_voter() && cx.voters.is_quorum(has_log)) {
             return None;
         }
         let cause = if !cx.is_voter() {
