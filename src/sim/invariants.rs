@@ -30,6 +30,8 @@ pub struct InvariantChecker {
     configured: Vec<u16>,
     /// The committed history. Append-only.
     committed: Vec<LogPosition>,
+    /// For each of `committed`, the epoch in which it was first published.
+    commit_epochs: Vec<u32>,
     /// The highest commit zxid of any voter. Publishing may lag behind it during a tree replacement.
     called: Zxid,
     /// The end position of every proposed batch, by its first zxid.
@@ -89,6 +91,7 @@ impl InvariantChecker {
             configured: ensemble.voters().collect(),
             ensemble,
             committed: Vec::new(),
+            commit_epochs: Vec::new(),
             called: Zxid::ZERO,
             proposed: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -225,17 +228,21 @@ impl InvariantChecker {
         seen.durable.extend(seen.taken.drain(..=written));
     }
 
-    /// Checks a log truncation (B3).
+    /// Checks a log truncation (B3). A server that has not promised the epoch of a commit is not in its quorum, and may still follow an
+    /// earlier leader that lacks the batch.
     pub fn truncated(&mut self, server: u16, to: LogPosition) {
         let last = self.last_committed();
-        let committed = std::mem::take(&mut self.committed);
-        let seen = self.seen(server);
-        let lost = seen.durable.iter().rev().take_while(|p| p.zxid > to.zxid).find(|p| at(&committed, p.zxid) == Some(**p));
+        let promised = self.seen(server).promised;
+        let is_protected = |p: &LogPosition| {
+            let index = self.committed.partition_point(|committed| committed.zxid < p.zxid);
+            self.committed.get(index) == Some(p) && self.commit_epochs[index] <= promised.max(p.zxid.epoch())
+        };
+        let lost = self.servers[&server].durable.iter().rev().take_while(|p| p.zxid > to.zxid).find(|p| is_protected(p));
         assert!(lost.is_none(), "B3: server {server} truncates {lost:x?}, committed up to {last}");
+        let seen = self.seen(server);
         let keep = seen.durable.partition_point(|p| p.zxid <= to.zxid);
         seen.durable.truncate(keep);
         seen.taken.clear();
-        self.committed = committed;
     }
 
     /// Checks a snapshot installation (B3, B5).
@@ -377,6 +384,7 @@ impl InvariantChecker {
             let safe = ensemble.is_quorum(has) && list.is_none_or(|list| list.is_quorum(has));
             assert!(safe, "B1: server {server} commits {position:x?}, which a quorum could lose");
             self.committed.push(position);
+            self.commit_epochs.push(self.servers[&server].promised);
             if let Some(list) = self.lists.remove(&position.zxid) {
                 self.memberships_committed += 1;
                 self.leaving = Some((position.zxid, std::mem::replace(&mut self.ensemble, list)));

@@ -365,8 +365,13 @@ impl SimPlan {
     fn roll_upgrades(&mut self, rng: &mut SimRng) {
         self.upgrades = rng.chance(15);
         if self.upgrades {
+            let restore_ms =
+                self.faults.iter().find(|(_, fault)| matches!(fault, SimFault::RestoreVolumes { .. })).map(|(at_ms, _)| *at_ms);
             for server in 1..=self.servers() {
                 let (at_ms, down_ms) = (rng.below(self.duration_ms as usize) as u64, *rng.pick(&[1, 50, 400]));
+                // The newest volume wins the election only if its server is up.
+                let elected_ms = restore_ms.filter(|restore_ms| at_ms + down_ms >= *restore_ms).map_or(0, |restore_ms| restore_ms + 1000);
+                let at_ms = at_ms.max(elected_ms);
                 self.faults.push((at_ms, SimFault::Upgrade { server, down_ms }));
             }
             self.faults.sort_by_key(|(at_ms, _)| *at_ms);

@@ -202,6 +202,9 @@ impl World {
             }
             SimFault::PutBack { server, down_ms } => {
                 let copy = self.machine(server).copy.take()?;
+                if self.plan.story == Some(Scenario::OldCopy) && !self.do_peers_know_rollback(server, &copy) {
+                    return None;
+                }
                 self.crash(server, true, down_ms * 1000);
                 self.put_back(server, copy);
                 Some("old disk")
@@ -224,6 +227,16 @@ impl World {
         (machine.disk, machine.put_back) = (Rc::new(copy), true);
         machine.salt += 1;
         self.invariants.put_back(server);
+    }
+
+    /// Whether all other voters have received a watermark beyond the end of `copy`. They learn of a commit only with the next heartbeat.
+    fn do_peers_know_rollback(&self, server: u16, copy: &SimDisk) -> bool {
+        let Ok(RecoveredLog { tail, .. }) = recovery::inspect(copy) else { return false };
+        let knows = |other: u16| {
+            let process = self.machines[&other].process.as_ref();
+            process.is_some_and(|process| process.pipeline.sequencer().zab().knows_rollback(server, tail.zxid))
+        };
+        self.invariants.ensemble().voters().all(|other| other == server || knows(other))
     }
 
     /// Whether all other voters have persisted a watermark beyond the end of `copy`. Otherwise the rollback is undetectable.

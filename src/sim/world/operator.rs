@@ -113,6 +113,11 @@ impl World {
         let (PeerMessage::Forward { boot, shard, submit, .. }, Poison::Armed | Poison::Sent { .. }) = (message, self.poison) else {
             return;
         };
+        // A server that has stepped down drops the request unread.
+        let role = self.machines[&leader].process.as_ref().map(|process| process.pipeline.sequencer().zab().role_status());
+        if role.is_some_and(|role| !matches!(role, RoleStatus::Leading { .. })) {
+            return;
+        }
         let submit = SubmitRequest::from_peer(submit).expect("servers forward valid requests");
         let id = (server, *boot, *shard, submit.conn.0, submit.sequence);
         let crashes = match self.poison {
