@@ -6,6 +6,7 @@ import time
 
 import servers
 import test_members
+import wire
 from sessions import end, kazoo_client
 from slow_links import Proxy, Speed
 
@@ -138,6 +139,11 @@ class Writer:
                 self.created.append(result.get().removeprefix("/writes/"))
                 self.longest_pause_s, last = max(self.longest_pause_s, time.monotonic() - last), time.monotonic()
             time.sleep(0.005)
+
+    def wait_for_write(self):
+        """Waits until a write that was sent after this call is acknowledged. One earlier write may still be in flight."""
+        count = len(self.created) + 2
+        wire.eventually(lambda: len(self.created) >= count, within_s=30)
 
     def __enter__(self):
         self.thread.start()

@@ -110,6 +110,8 @@ def test_the_leadership_follows_the_priorities(kind):
         assert priorities(sites[2]) == {1: 10, 2: 1, 4: 0}
         with Writer(sites[4]) as writer:
             sites.until(lambda: sites.leader() == 1)
+            # If server 4 missed this leader, it could see server 2 lead twice in a row, which leaves a write's outcome unknown.
+            writer.wait_for_write()
             sites[1].kill()
             sites.until(lambda: sites.leader() == 2)
             assert "server 1 has a higher priority, but it is not connected to the leader" in status(sites[2])
