@@ -7,7 +7,7 @@ Refuses to judge: test_attacks.py watches what others notice.
 import functools
 import itertools
 import random
-import select
+import selectors
 import socket
 import ssl
 import subprocess
@@ -42,6 +42,15 @@ def framed(op, record, xid=1):
     return i32(len(body)) + body
 
 
+def ready_sockets(socks, reads):
+    """Returns the readable and the writable sockets. Uses poll, because select rejects descriptors above 1,023."""
+    with selectors.PollSelector() as selector:
+        for sock in socks:
+            selector.register(sock, selectors.EVENT_WRITE | (selectors.EVENT_READ if reads else 0))
+        ready = selector.select(0.01)
+    return [[key.fileobj for key, events in ready if events & wanted] for wanted in (selectors.EVENT_READ, selectors.EVENT_WRITE)]
+
+
 def insist(port, requests, clients=4, reads=True, seconds=SECONDS, prepare=lambda client: None):
     """Several connections send `requests` (bytes) again and again, as fast as they are taken, and read all answers or none."""
     senders = []
@@ -54,7 +63,7 @@ def insist(port, requests, clients=4, reads=True, seconds=SECONDS, prepare=lambd
     sent = dict.fromkeys((client.sock for client in senders), 0)
     end = time.monotonic() + seconds
     while time.monotonic() < end and sent:
-        readable, writable, _ = select.select(list(sent) if reads else [], list(sent), [], 0.01)
+        readable, writable = ready_sockets(sent, reads)
         for sock in set(readable + writable):
             try:
                 if sock in readable and not sock.recv(1 << 20):
@@ -493,7 +502,7 @@ def requests_that_never_end(port, base):
         for client in clients:
             try:
                 client.send_raw(begin)
-            except ConnectionError:
+            except (ConnectionError, ssl.SSLEOFError):
                 pass
             begin = bytes(1 << 20)
 
