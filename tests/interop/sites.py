@@ -58,7 +58,11 @@ class Sites:
         return self.servers[number]
 
     def __enter__(self):
-        return self.start(self.servers)
+        try:
+            return self.start(self.servers)
+        except BaseException:
+            self.__exit__()
+            raise
 
     def __exit__(self, *_):
         for number, server in self.servers.items():
